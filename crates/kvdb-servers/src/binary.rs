@@ -1,4 +1,4 @@
-//! Where the servers are.
+//! Locates the server binaries.
 
 use std::io;
 use std::path::PathBuf;
@@ -11,8 +11,8 @@ pub(crate) fn directory() -> PathBuf {
     }
 }
 
-/// Returns whether `fetch.sh` has provided a server, such as `etcd` or `zookeeper-3.8`. A server on `PATH` also counts
-/// only after `fetch.sh` has found it.
+/// Returns whether `fetch.sh` has provided a server, such as `etcd` or `zookeeper-3.8`. Even a server on `PATH` only
+/// counts once `fetch.sh` has found it.
 #[must_use]
 pub fn is_fetched(server: &str) -> bool {
     directory().join(server).join("usr").is_dir()

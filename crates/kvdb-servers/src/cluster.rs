@@ -34,7 +34,7 @@ pub struct Cluster {
     certs: Option<Certs>,
     /// The options that a client needs to log in.
     pub(crate) login: Vec<(&'static str, String)>,
-    /// Removed last, after the servers.
+    /// Declared last, so that the directory is removed after the servers have stopped.
     pub(crate) dir: TempDir,
 }
 
@@ -65,7 +65,8 @@ impl Cluster {
         Ok(index)
     }
 
-    /// The client URLs of all members; of ZooKeeper `host:port`, with `https://` in front where clients speak TLS.
+    /// Returns the client URLs of all members. For ZooKeeper, each is `host:port`, prefixed with `https://` if clients
+    /// use TLS.
     #[must_use]
     pub fn endpoints(&self) -> Vec<String> {
         self.members().iter().map(|member| member.endpoint().to_owned()).collect()
@@ -100,10 +101,10 @@ impl Cluster {
         found.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, format!("there is no member {index}")))
     }
 
-    /// Waits until every member serves; see [`Member::ready`].
+    /// Waits until every member is ready; see [`Member::ready`].
     ///
     /// # Errors
-    /// If one has ended, or does not serve within 30 s.
+    /// Fails if a member has exited, or isn't ready within two minutes.
     pub fn ready(&self) -> io::Result<()> {
         self.members().iter().try_for_each(|member| member.ready())
     }
@@ -111,7 +112,7 @@ impl Cluster {
     /// Kills every member, starts all of them again and waits until they serve.
     ///
     /// # Errors
-    /// If one does not serve within 30 s.
+    /// Fails if a member isn't ready within two minutes.
     pub fn restart(&self) -> io::Result<()> {
         let members = self.members();
         members.iter().try_for_each(|member| member.kill())?;
@@ -123,7 +124,7 @@ impl Cluster {
     /// or are on the smaller side of a partition. A single member counts as the leader.
     ///
     /// # Errors
-    /// If there is none within 30 s.
+    /// Fails if there is no leader within two minutes.
     pub fn leader(&self) -> io::Result<usize> {
         let leader = wait::until(READY, || {
             let cut_off = lock(&self.cut_off).clone();
@@ -145,9 +146,10 @@ impl Cluster {
         self.partition(&[index])
     }
 
-    /// Cuts these members off from all others, both ways, until [`heal`](Self::heal); on each side they still reach each
-    /// other. Needs [`EtcdSetup::peer_proxy`](crate::EtcdSetup::peer_proxy) or
-    /// [`RedisSetup::cluster`](crate::RedisSetup::cluster): no proxy can stand between the servers of Consul and ZooKeeper.
+    /// Partitions these members from all others, in both directions, until [`heal`](Self::heal). Members on the same
+    /// side can still reach each other. Requires [`EtcdSetup::peer_proxy`](crate::EtcdSetup::peer_proxy) or
+    /// [`RedisSetup::cluster`](crate::RedisSetup::cluster); traffic between Consul or ZooKeeper servers cannot be
+    /// proxied.
     ///
     /// # Errors
     /// If there are no such proxies, or there is no such member.

@@ -21,8 +21,8 @@ pub(crate) fn get(port: u16, path: &str, patience: Duration) -> io::Result<Reply
     request(port, "GET", path, &[], b"", patience)
 }
 
-/// Sends one request on a connection of its own and reads the reply to its end. `patience` is how long it may wait for the
-/// connection, and for each piece of the reply.
+/// Sends one request on a new connection and reads the whole reply. `patience` is the timeout for connecting and for
+/// each read.
 pub(crate) fn request(
     port: u16,
     method: &str,

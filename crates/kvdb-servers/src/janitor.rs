@@ -1,7 +1,8 @@
-//! Directories that go away with this process, however it ends.
+//! Temporary directories that are removed when this process exits, even if it is killed.
 //!
-//! One helper per process reads their names from a pipe. When we are gone the pipe ends, and it removes what is left: a
-//! killed test would leave 64 MiB for each etcd member.
+//! Each process starts one helper, which reads the directory names from a pipe. When the process exits, the pipe closes
+//! and the helper removes any remaining directories. Otherwise, a killed test would leave 64 MiB behind for each etcd
+//! member.
 
 use crate::wait::lock;
 use std::io::{self, Write};
@@ -12,7 +13,7 @@ use tempfile::TempDir;
 
 static HELPER: Mutex<Option<Child>> = Mutex::new(None);
 
-/// The servers die while it removes their files, so one try may miss some.
+/// The helper's script. It retries because the servers may still be exiting while it removes their files.
 const SCRIPT: &str = "trap '' HUP INT TERM; while IFS= read -r dir; do set -- \"$@\" \"$dir\"; done; \
     for _ in 1 2 3 4 5; do rm -rf -- \"$@\" && exit; sleep 0.1; done";
 

@@ -1,7 +1,8 @@
-//! Real servers for tests and measurements: started on free loopback ports, killed, paused, restarted and cut off.
+//! Runs real servers on free loopback ports for tests and benchmarks. You can kill, pause, restart and partition them.
 //!
-//! Everything blocks, needs no async runtime, and has a deadline; an error carries the end of the server's log. Servers
-//! die with the process that started them, even when that is killed, and take their files with them.
+//! All calls are blocking, need no async runtime, and have a deadline. Errors include the end of the server's log. When
+//! the process that started the servers exits, even if it is killed, the servers are killed and their files are
+//! removed.
 //!
 //! The binaries come from `crates/kvdb-servers/fetch.sh`, which unpacks them under `target/servers`; the variable
 //! `KVDB_SERVERS_DIR` names another place.

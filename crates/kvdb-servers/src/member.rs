@@ -8,7 +8,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
-/// Whether a member whose process runs serves.
+/// A readiness check for a member whose process is running.
 pub(crate) type Probe = Box<dyn Fn(&Member) -> bool + Send + Sync>;
 
 /// One server, alive or not. It keeps its ports and its directory over restarts.
@@ -19,7 +19,7 @@ pub struct Member {
     pub(crate) args: Vec<String>,
     /// Where its process listens for clients, behind its proxy if it has one.
     pub(crate) client: u16,
-    /// Where its process is asked about itself in plain text: etcd's metrics, Consul's HTTP, ZooKeeper's client port.
+    /// The plaintext port for status queries: etcd's metrics port, Consul's HTTP port or ZooKeeper's client port.
     pub(crate) admin: u16,
     /// All ports that its process may listen on.
     pub(crate) listens: Vec<u16>,
@@ -31,7 +31,7 @@ pub struct Member {
 }
 
 impl Member {
-    /// Its client URL, of its proxy if it has one.
+    /// Returns the member's client URL, which points to its proxy if it has one.
     #[must_use]
     pub fn endpoint(&self) -> &str {
         &self.endpoint
@@ -49,7 +49,7 @@ impl Member {
         &self.name
     }
 
-    /// Whether its process runs; a paused one does.
+    /// Returns whether the member's process is alive. A paused process counts as alive.
     #[must_use]
     pub fn is_alive(&self) -> bool {
         self.process().is_ok_and(|process| process.is_alive())
@@ -71,7 +71,7 @@ impl Member {
         self.client_proxy.as_ref().ok_or_else(|| self.lacks("client_proxy"))
     }
 
-    /// The proxy between it and its peers: what they send to it goes through.
+    /// Returns the proxy that carries traffic from the member's peers to the member.
     ///
     /// # Errors
     /// If the setup asked for none.
@@ -79,7 +79,7 @@ impl Member {
         self.peer_proxy.as_ref().ok_or_else(|| self.lacks("peer_proxy"))
     }
 
-    /// The port at which it is asked about itself.
+    /// Returns the port for status queries.
     ///
     /// # Errors
     /// If it is dead or paused.
@@ -91,7 +91,8 @@ impl Member {
         Ok(self.admin)
     }
 
-    /// Whether its process, and not some other one, takes clients and is asked about itself at its ports.
+    /// Returns whether the member's own process, rather than some other one, is listening on its client and admin
+    /// ports.
     pub(crate) fn owns_its_ports(&self) -> bool {
         let owns = |process: Arc<Process>| process.listens_on(self.client) && process.listens_on(self.admin);
         self.process().is_ok_and(owns)
@@ -113,7 +114,7 @@ impl Member {
         self.process()?.pause()
     }
 
-    /// Lets it go on.
+    /// Resumes the member after [`pause`](Self::pause).
     ///
     /// # Errors
     /// See [`Process::resume`].
@@ -121,16 +122,17 @@ impl Member {
         self.process()?.resume()
     }
 
-    /// Kills it if it runs, starts it again with its data on its ports, and waits until it serves.
+    /// Kills the member if it is running, restarts it with the same data and ports, and waits until it is ready.
     ///
     /// # Errors
-    /// If it does not serve within two minutes, as when the cluster has no quorum: see [`launch`](Self::launch).
+    /// Fails if the member isn't ready within two minutes, for example because the cluster has no quorum. Use
+    /// [`launch`](Self::launch) in that case.
     pub fn restart(&self) -> io::Result<()> {
         self.launch()?;
         self.ready()
     }
 
-    /// Kills it if it runs and starts it again, without waiting until it serves.
+    /// Kills the member if it is running and restarts it, without waiting until it is ready.
     ///
     /// # Errors
     /// If the old process is not gone after 10 s, or no new one can be started.
@@ -143,8 +145,8 @@ impl Member {
         Ok(())
     }
 
-    /// Waits until it serves: its own process listens and reports that it is healthy, which takes a quorum; a learner
-    /// need only have a leader.
+    /// Waits until the member is ready: its own process is listening and reports that it is healthy, which requires a
+    /// quorum. A learner only needs to have a leader.
     ///
     /// # Errors
     /// If it has ended, or does not serve within two minutes.
@@ -160,8 +162,8 @@ impl Member {
         ready.ok_or_else(|| process.error(io::ErrorKind::TimedOut, &what()))
     }
 
-    /// Why a process ended instead of serving. Its log does not always say that a port was taken: etcd may crash before
-    /// it writes that.
+    /// Builds the error for a process that exited before it was ready. This checks for port conflicts itself, because
+    /// etcd may crash before logging one.
     fn has_ended(&self, process: &Process) -> io::Error {
         match self.listens.iter().find(|port| ports::is_taken(**port)) {
             Some(port) => {

@@ -1,6 +1,7 @@
 //! Which process a TCP socket of the loopback device belongs to.
 //!
-//! A port that replies proves nothing: another server may have taken it. The socket behind it does.
+//! A reply on a port doesn't prove that our server is up, because another server may have taken the port. Checking who
+//! owns the socket does.
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
@@ -62,7 +63,7 @@ mod tests {
         let mut shell = Command::new("sh");
         let mut other =
             shell.args(["-c", "echo; read _"]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-        // It has copies of our sockets until its `exec` has finished, which can be after `spawn` has returned.
+        // The child has copies of our sockets until its `exec` finishes, which can be after `spawn` returns.
         BufReader::new(other.stdout.take().unwrap()).read_line(&mut String::new()).unwrap();
         let (ours, theirs) = (std::process::id(), other.id());
         let connects_from = |pid, from| who_connects_from(&[None, Some(pid)], from, port) == Some(1);

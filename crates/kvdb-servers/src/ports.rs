@@ -6,7 +6,7 @@ use std::io;
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::sync::Mutex;
 
-/// The ports that this process may still choose, and the reservations of all that it ever had.
+/// The ports that this process can still hand out, and all the blocks that it has reserved.
 static RESERVED: Mutex<Reserved> = Mutex::new(Reserved { blocks: Vec::new(), left: Vec::new() });
 
 struct Reserved {
@@ -23,9 +23,9 @@ const TRIES: usize = 10_000;
 
 /// `n` distinct ports of 127.0.0.1 that nothing listens on.
 ///
-/// They are below the range of local ports that the kernel uses for outgoing connections, so a server can come
-/// back to its port. No port is chosen twice, also not by another process that chooses with this function: only another
-/// program can still take one before the server listens.
+/// The ports are below the kernel's ephemeral range, so a restarted server can bind its port again. No port is handed
+/// out twice, even across processes that use this function. Only an unrelated program can take a port before the server
+/// binds it.
 ///
 /// # Errors
 /// If there are not enough of them.
@@ -66,7 +66,8 @@ impl Reserved {
 pub(crate) fn is_taken(port: u16) -> bool {
     let probe = TcpListener::bind((Ipv4Addr::LOCALHOST, port));
     if let Ok(probe) = &probe {
-        // Closing is not enough while a child process of another thread has a copy, between its fork and its exec.
+        // Closing isn't enough, because a child forked by another thread holds a copy of the socket until it calls
+        // exec.
         rustix::net::shutdown(probe, rustix::net::Shutdown::Both).ok();
     }
     probe.is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse)

@@ -14,8 +14,8 @@ use std::time::Duration;
 
 const TAIL: u64 = 4096;
 
-/// A child process that writes its output to a file, and is killed when this is dropped or the process that started it
-/// ends, however that ends.
+/// A child process that logs to a file. It is killed when this value is dropped or when the parent process exits for
+/// any reason.
 #[derive(Debug)]
 pub struct Process {
     child: Mutex<Child>,
@@ -28,7 +28,8 @@ impl Process {
     /// Starts `program` with both outputs appended to the file `log`.
     ///
     /// # Errors
-    /// If the log cannot be written or there is no `setpriv`. That `program` does not start shows as an exit.
+    /// Fails if the log cannot be written or `setpriv` is missing. If `program` itself cannot start, this succeeds and
+    /// the process exits.
     pub fn spawn<A: AsRef<OsStr>>(program: &Path, args: impl IntoIterator<Item = A>, log: &Path) -> io::Result<Self> {
         let out = OpenOptions::new().create(true).append(true).open(log)?;
         let mut command = spawner::command(program);
@@ -43,19 +44,20 @@ impl Process {
         self.pid
     }
 
-    /// Whether it has not ended. A paused one is alive.
+    /// Returns whether the process is alive. A paused process counts as alive.
     #[must_use]
     pub fn is_alive(&self) -> bool {
         matches!(lock(&self.child).try_wait(), Ok(None))
     }
 
-    /// Whether it stands still since [`pause`](Self::pause).
+    /// Returns whether the process is currently stopped by [`pause`](Self::pause).
     #[must_use]
     pub fn is_paused(&self) -> bool {
         self.paused.load(Ordering::SeqCst)
     }
 
-    /// Kills it and its children with SIGKILL and waits until they are gone; nothing happens to one that is gone.
+    /// Kills the process and its children with SIGKILL and waits for them to exit. Does nothing if the process has
+    /// already exited.
     ///
     /// # Errors
     /// If it is still there after 10 s.
@@ -64,7 +66,7 @@ impl Process {
         if child.try_wait()?.is_some() {
             return Ok(());
         }
-        // A process that stands still starts no more children.
+        // Stop the process first, so that it can't start more children.
         rustix::process::kill_process(Pid::from_child(&child), Signal::STOP)?;
         let children = children(self.pid);
         for pid in &children {
@@ -79,8 +81,8 @@ impl Process {
         gone.ok_or_else(|| wait::timed_out(format!("process {} outlives SIGKILL", self.pid)))
     }
 
-    /// Stops it and its children with SIGSTOP, as a machine that hangs: its connections stay, and nothing replies. Comes back
-    /// when every thread of it stands still.
+    /// Stops the process and its children with SIGSTOP to simulate a hung machine: connections stay open, but nothing
+    /// replies. Returns once all of the process's threads have stopped.
     ///
     /// # Errors
     /// If it has ended, or still runs after 10 s.
@@ -91,7 +93,7 @@ impl Process {
         stopped.ok_or_else(|| wait::timed_out(format!("process {} runs on after SIGSTOP", self.pid)))
     }
 
-    /// Lets it go on after [`pause`](Self::pause).
+    /// Resumes the process after [`pause`](Self::pause).
     ///
     /// # Errors
     /// If it has ended.
@@ -115,7 +117,7 @@ impl Process {
         tail(&self.log).unwrap_or_else(|e| format!("(no log: {e})"))
     }
 
-    /// Whether it listens on this port of the loopback device, and not some other process.
+    /// Returns whether this process, rather than some other one, is listening on the loopback port `port`.
     pub(crate) fn listens_on(&self, port: u16) -> bool {
         self.is_alive() && ownership::listens_on(self.pid, port)
     }
@@ -126,7 +128,7 @@ impl Process {
     }
 
     fn signal(&self, signal: Signal) -> io::Result<()> {
-        // While the lock is held, no other thread can wait for the child. So its pid cannot be used again.
+        // Holding the lock stops other threads from reaping the child, so its pid cannot be reused.
         let mut child = lock(&self.child);
         if child.try_wait()?.is_some() {
             return Err(io::Error::new(io::ErrorKind::NotFound, format!("process {} has ended", self.pid)));
@@ -161,7 +163,7 @@ fn children(parent: u32) -> Vec<Pid> {
     pids.filter(|pid| state(*pid).is_some_and(|(_, of)| of == parent)).collect()
 }
 
-/// The state of a process and its parent; `None` for one that has ended.
+/// Returns a process's state and its parent's pid, or `None` if the process has exited.
 fn state(pid: Pid) -> Option<(char, u32)> {
     let stat = fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_nonzero())).ok()?;
     // Both come after the name, which is in brackets and may hold anything.

@@ -1,10 +1,10 @@
-//! A free port that another process took before the server did.
+//! Retries startup when another process takes a port before the server binds it.
 
 use std::io;
 
 const TRIES: usize = 3;
 
-/// Starts a cluster, on other ports if one was taken meanwhile.
+/// Calls `start`, and retries if a port was already in use. Each attempt picks new ports.
 pub(crate) fn on_taken_port<T>(mut start: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     let mut tries = 1;
     loop {

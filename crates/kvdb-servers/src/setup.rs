@@ -26,7 +26,8 @@ impl Common {
         if self.expired_server { certs.expired_server() } else { certs.server_files() }
     }
 
-    /// The proxy before a server's client port, if one was asked for, and the port that clients are given.
+    /// Starts a proxy in front of a server's client port if the setup asks for one. Returns the proxy and the port that
+    /// clients should use.
     pub(crate) fn client_port(&self, port: u16) -> io::Result<(Option<Proxy>, u16)> {
         let proxy = match self.port {
             Some(listen) => Some(Proxy::start_at(listen, port)?),
@@ -63,15 +64,15 @@ macro_rules! common_setup {
                 self
             }
 
-            /// With a proxy before each server, whose address clients get in place of the server's:
-            /// [`Member::client_proxy`](crate::Member::client_proxy).
+            /// Puts a [`Member::client_proxy`](crate::Member::client_proxy) in front of each server. Clients get the
+            /// proxy's address instead of the server's.
             #[must_use]
             pub fn client_proxy(mut self) -> Self {
                 self.common.client_proxy = true;
                 self
             }
 
-            /// The port where clients reach the only server, by a proxy; a free one by default.
+            /// Sets the client port of a single-server setup, using a proxy. By default, a free port is chosen.
             #[must_use]
             pub fn port(mut self, port: Option<u16>) -> Self {
                 self.common.port = port;

@@ -1,7 +1,7 @@
 //! One thread that starts every child.
 //!
-//! The kernel kills a child with `PDEATHSIG` when the thread that forked it ends, not the process, so that the thread of
-//! a test would take its servers along: this one lives as long as the process.
+//! With `PDEATHSIG`, the kernel kills a child when the thread that forked it exits, rather than when the process does.
+//! Servers forked from a test's thread would die with that thread, so this thread lives as long as the process.
 
 use crate::wait::lock;
 use std::io;

@@ -1,4 +1,4 @@
-//! How clients and servers prove who they are.
+//! TLS modes for test servers.
 
 /// Whether clients speak TLS to a server.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
@@ -6,8 +6,8 @@ pub enum Tls {
     /// Plain text.
     #[default]
     Off,
-    /// The server shows a certificate.
+    /// The server presents a certificate.
     Server,
-    /// Both show one.
+    /// Both the server and the client present a certificate.
     Mutual,
 }

@@ -1,4 +1,4 @@
-//! Store URIs of what was started.
+//! Builds store URIs for running clusters.
 
 use crate::certs::Certs;
 use crate::tls::Tls;

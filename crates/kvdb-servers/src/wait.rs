@@ -12,16 +12,16 @@ pub(crate) const READY: Duration = Duration::from_secs(120);
 /// How long a process may take to be gone after SIGKILL.
 pub(crate) const GONE: Duration = Duration::from_secs(10);
 
-/// How long a server may take to reply when it is asked again and again until it is ready or leads.
+/// The timeout for each probe while polling a server for readiness or leadership.
 pub(crate) const PROBE: Duration = Duration::from_secs(2);
 
-/// How long it may take to reply when it is asked once.
+/// The timeout for a one-off request to a server.
 pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The first and the longest pause between two checks. A check takes time, and many servers may start at once.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(40));
 
-/// Asks `condition` until it returns `Some` or `deadline` has passed; it is asked at least once.
+/// Polls `condition` until it returns `Some` or `deadline` has passed. Always calls it at least once.
 pub(crate) fn until<T>(
     deadline: Duration,
     mut condition: impl FnMut() -> io::Result<Option<T>>,
@@ -44,7 +44,7 @@ pub(crate) fn timed_out(what: impl std::fmt::Display) -> io::Error {
     io::Error::new(io::ErrorKind::TimedOut, what.to_string())
 }
 
-/// Locks a mutex, also if another test thread has panicked while it held it.
+/// Locks a mutex, ignoring poisoning by another test thread.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

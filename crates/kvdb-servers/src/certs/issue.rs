@@ -7,7 +7,7 @@ use rcgen::{
 };
 use std::io;
 
-/// The names in the certificate of a server. Consul's servers require the last one from each other.
+/// The names in a server's certificate. Consul servers require the last name in each other's certificates.
 const SERVER_NAMES: [&str; 4] = ["localhost", "127.0.0.1", "::1", "server.dc1.consul"];
 
 #[derive(Clone, Copy)]

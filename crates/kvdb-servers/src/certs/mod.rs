@@ -8,9 +8,9 @@ use std::io;
 use std::path::PathBuf;
 use tempfile::TempDir;
 
-/// An authority with a server and a client certificate, one of each that has expired, and a foreign authority with a
-/// client of its own: P-256, PKCS#8, X.509 v3 with extended key usage, as PEM files of a directory that goes away with
-/// this.
+/// A set of test certificates: a CA, a valid and an expired certificate each for a server and a client, and an
+/// unrelated CA with its own client. They use P-256, PKCS#8 and X.509 v3 with extended key usage. The PEM files are
+/// deleted when this value is dropped.
 #[derive(Debug)]
 pub struct Certs {
     dir: TempDir,
@@ -26,7 +26,8 @@ pub struct CertFiles {
 }
 
 impl Certs {
-    /// Makes them all; `client_name` is the common name of the clients, which is the user for an etcd with users.
+    /// Generates all certificates. `client_name` is the clients' common name, which etcd uses as the user name when
+    /// authentication is enabled.
     ///
     /// # Errors
     /// If the files cannot be written, or without the feature `tls`.
@@ -36,43 +37,43 @@ impl Certs {
         Ok(certs)
     }
 
-    /// The authority that signs servers and clients.
+    /// Returns the certificate of the CA that signs the server and client certificates.
     #[must_use]
     pub fn ca(&self) -> PathBuf {
         self.path("ca.crt")
     }
 
-    /// An authority that signed neither.
+    /// Returns the certificate of an unrelated CA, which signed only [`foreign_client`](Self::foreign_client).
     #[must_use]
     pub fn foreign_ca(&self) -> PathBuf {
         self.path("foreign-ca.crt")
     }
 
-    /// A server called localhost, 127.0.0.1, ::1 or server.dc1.consul.
+    /// Returns the server certificate, which is valid for localhost, 127.0.0.1, ::1 and server.dc1.consul.
     #[must_use]
     pub fn server_files(&self) -> CertFiles {
         self.files("server")
     }
 
-    /// The same server, long expired.
+    /// Returns an expired certificate for the same server.
     #[must_use]
     pub fn expired_server(&self) -> CertFiles {
         self.files("expired-server")
     }
 
-    /// The client.
+    /// Returns the client certificate.
     #[must_use]
     pub fn client_files(&self) -> CertFiles {
         self.files("client")
     }
 
-    /// The client, long expired.
+    /// Returns an expired certificate for the same client.
     #[must_use]
     pub fn expired_client(&self) -> CertFiles {
         self.files("expired-client")
     }
 
-    /// A client of the same name that the foreign authority signed.
+    /// Returns a client certificate with the same name, signed by the unrelated CA.
     #[must_use]
     pub fn foreign_client(&self) -> CertFiles {
         self.files("foreign-client")

@@ -7,7 +7,7 @@ use std::io;
 
 /// Only for Consul.
 impl Cluster {
-    /// The master token, if clients without a token may do nothing.
+    /// Returns the master token if ACLs are enabled.
     #[must_use]
     pub fn token(&self) -> Option<&str> {
         self.login.iter().find(|(name, _)| *name == "acl_token").map(|(_, token)| token.as_str())
@@ -16,7 +16,8 @@ impl Cluster {
     /// Creates a token that may only write sessions and the keys below `prefix`. Returns its secret.
     ///
     /// # Errors
-    /// If it is refused, as without [`ConsulSetup::acl`](super::ConsulSetup::acl).
+    /// Fails if Consul rejects the request, for example because [`ConsulSetup::acl`](super::ConsulSetup::acl) wasn't
+    /// set.
     pub fn token_for_prefix(&self, prefix: &str) -> io::Result<String> {
         let key = serde_json::to_string(prefix).map_err(io::Error::other)?;
         self.token_with(&format!(
@@ -27,7 +28,8 @@ impl Cluster {
     /// Creates a token with these rules, in Consul's policy language. Returns its secret.
     ///
     /// # Errors
-    /// If it is refused, as without [`ConsulSetup::acl`](super::ConsulSetup::acl).
+    /// Fails if Consul rejects the request, for example because [`ConsulSetup::acl`](super::ConsulSetup::acl) wasn't
+    /// set.
     pub fn token_with(&self, rules: &str) -> io::Result<String> {
         let name = format!("policy-{:016x}", rand::random::<u64>());
         self.must("PUT", "/v1/acl/policy", json!({"Name": name, "Rules": rules}).to_string().as_bytes())?;

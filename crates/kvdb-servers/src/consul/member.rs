@@ -29,7 +29,7 @@ impl Ports {
     }
 }
 
-/// What a server is made from.
+/// Everything needed to configure a server.
 pub(super) struct Plan<'a> {
     pub(super) setup: &'a ConsulSetup,
     pub(super) dir: &'a Path,
@@ -91,7 +91,7 @@ impl Plan<'_> {
     }
 }
 
-/// Asks a server over plain HTTP, past its proxy.
+/// Sends a plain HTTP request to a server, bypassing its proxy.
 pub(super) fn ask(
     member: &Member,
     method: &str,
@@ -110,7 +110,8 @@ pub(super) fn leads(member: &Member) -> bool {
     port.is_some_and(|port| member.listens.contains(&port))
 }
 
-/// A server is ready when it can create a session: there is a leader, and it knows this node. Leaves no key behind.
+/// Checks readiness by creating and destroying a session, which requires a leader that knows this node. Leaves no key
+/// behind.
 fn makes_session(port: u16, token: Option<&str>) -> io::Result<bool> {
     let made = request(port, "PUT", "/v1/session/create", b"{}", token, PROBE)?;
     let Some(id) = json_text(&made.body, "ID").filter(|_| made.status == 200) else { return Ok(false) };
@@ -129,7 +130,7 @@ fn request(
     http::request(port, method, path, header.as_slice(), body, patience)
 }
 
-/// A text of a JSON object.
+/// Returns the string field `name` of a JSON object.
 pub(super) fn json_text(body: &[u8], name: &str) -> Option<String> {
     let value: serde_json::Value = serde_json::from_slice(body).ok()?;
     value.get(name)?.as_str().map(str::to_owned)

@@ -29,10 +29,10 @@ impl Deref for Consul {
 }
 
 impl Consul {
-    /// Starts a cluster and waits until every server serves.
+    /// Starts a cluster and waits until every server is ready.
     ///
     /// # Errors
-    /// If the binary is missing (the text says how to get it), or a server does not serve within two minutes.
+    /// Fails if the binary is missing (the error explains how to get it), or a server isn't ready within two minutes.
     pub fn start(setup: ConsulSetup) -> io::Result<Self> {
         binary::find("consul", "consul")?;
         retry::on_taken_port(|| Self::try_start(&setup))
@@ -61,8 +61,8 @@ impl Consul {
 
 /// Only for Consul.
 impl Cluster {
-    /// Sends a request past the proxies, with the master token if there is one. Tries the servers until one replies.
-    /// Returns the status and the body.
+    /// Sends a request to each server in turn until one replies, bypassing the proxies. Uses the master token if there
+    /// is one. Returns the status and the body.
     ///
     /// # Errors
     /// If none replies within two minutes.
@@ -77,7 +77,7 @@ impl Cluster {
         Err(last)
     }
 
-    /// Everything that is stored, for [`restore`](Self::restore).
+    /// Takes a snapshot of the whole store, for [`restore`](Self::restore).
     ///
     /// # Errors
     /// If it is refused.
@@ -85,7 +85,7 @@ impl Cluster {
         self.must("GET", "/v1/snapshot", b"")
     }
 
-    /// Restores a snapshot with its indexes, so the indexes of the store go back.
+    /// Restores a snapshot, which also rolls the store's indexes back to the snapshot's.
     ///
     /// # Errors
     /// If it is refused.

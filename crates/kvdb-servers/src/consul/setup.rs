@@ -6,9 +6,10 @@ use crate::setup::{Common, common_setup};
 use crate::tls::Tls;
 use serde_json::{Value, json};
 
-/// What [`Consul::start`](super::Consul::start) starts; by default one server in memory, with sessions of 1 s or more.
+/// Settings for [`Consul::start`](super::Consul::start). The default is one in-memory server with a minimum session TTL
+/// of 1 s.
 ///
-/// A server in memory runs with `-dev`, which among other things indents its JSON: not for measurements.
+/// Don't benchmark an in-memory server: it runs with `-dev`, which among other things pretty-prints its JSON.
 #[derive(Clone, Debug)]
 pub struct ConsulSetup {
     pub(super) common: Common,
@@ -39,14 +40,14 @@ impl Default for ConsulSetup {
 common_setup!(ConsulSetup);
 
 impl ConsulSetup {
-    /// One server keeps its data over a restart, as several always do; it takes 2 s longer to start.
+    /// Makes a single server keep its data across restarts, as larger clusters always do. Startup takes 2 s longer.
     #[must_use]
     pub fn durable(mut self) -> Self {
         self.durable = true;
         self
     }
 
-    /// Sessions live from 10 s to 24 h, as by default in production, and not from 1 s.
+    /// Uses Consul's default session TTL range of 10 s to 24 h, instead of lowering the minimum to 1 s.
     #[must_use]
     pub fn default_sessions(mut self) -> Self {
         self.default_sessions = true;
@@ -60,7 +61,7 @@ impl ConsulSetup {
         self
     }
 
-    /// More configuration for every server; a member of the object replaces ours of the same name.
+    /// Adds configuration for every server. Each field of the object replaces the default with the same name.
     #[must_use]
     pub fn config(mut self, config: Value) -> Self {
         self.config = config;

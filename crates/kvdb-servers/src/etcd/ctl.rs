@@ -8,7 +8,7 @@ use std::io;
 use std::process::{Child, Output, Stdio};
 
 impl Etcd {
-    /// Runs `etcdctl` against all members, past their proxies, as root where there are users.
+    /// Runs `etcdctl` against all members, bypassing their proxies. Logs in as root if authentication is enabled.
     ///
     /// # Errors
     /// If `etcdctl` cannot be started. If it runs and fails, the result is `Ok` with its exit status.
@@ -24,7 +24,7 @@ impl Etcd {
         self.start_ctl(&self.direct_endpoints().join(","), self.setup.auth, args)
     }
 
-    /// As [`etcdctl`](Self::etcdctl), against one endpoint or several, comma separated.
+    /// Like [`etcdctl`](Self::etcdctl), but against a comma-separated list of endpoints.
     ///
     /// # Errors
     /// If `etcdctl` cannot be started. If it runs and fails, the result is `Ok` with its exit status.
@@ -32,7 +32,7 @@ impl Etcd {
         self.ctl(endpoints, self.setup.auth, args)
     }
 
-    /// Makes root and switches authentication on, and waits until every member knows.
+    /// Creates the root user, enables authentication, and waits until every member has applied the change.
     pub(super) fn enable_auth(&self) -> io::Result<()> {
         let all = self.direct_endpoints();
         let root = format!("{}:{}", ROOT.0, ROOT.1);

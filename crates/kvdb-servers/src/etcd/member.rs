@@ -44,7 +44,7 @@ fn is_one(member: &Member, name: &str) -> bool {
     member.metrics_within(PROBE).is_ok_and(|text| metrics::sum(&text, name, &[]) == Some(1.0))
 }
 
-/// Whether it is healthy, which takes a quorum, or follows a leader as a learner.
+/// Returns whether the member is healthy (which requires a quorum), or is a learner that has a leader.
 pub(super) fn serves(member: &Member) -> bool {
     let Ok(health) = http::get(member.admin, "/health", PROBE) else { return false };
     let healthy = health.status == 200 && health.text().contains("\"health\":\"true\"");

@@ -37,10 +37,11 @@ impl Deref for Etcd {
 }
 
 impl Etcd {
-    /// Starts a cluster and waits until every member serves.
+    /// Starts a cluster and waits until every member is ready.
     ///
     /// # Errors
-    /// If the binaries are missing (the text says how to get them), or a member does not serve within two minutes.
+    /// Fails if the binaries are missing (the error explains how to get them), or a member isn't ready within two
+    /// minutes.
     pub fn start(setup: EtcdSetup) -> io::Result<Self> {
         retry::on_taken_port(|| Self::try_start(setup.clone()))
     }
@@ -69,7 +70,7 @@ impl Etcd {
         Ok(etcd)
     }
 
-    /// A member to add: first add its name and peer URL to the cluster, then let it [`join`](Self::join).
+    /// Prepares a new member. Add its name and peer URL to the cluster, then start it with [`join`](Self::join).
     ///
     /// # Errors
     /// If there are no free ports.
@@ -77,8 +78,9 @@ impl Etcd {
         EtcdSpare::new(&self.setup, unique(), &self.members)
     }
 
-    /// Starts a member that was added to the cluster, waits until it serves or follows as a learner, and returns its
-    /// index. `initial_cluster` is `name=peer URL`, comma separated, of all members, itself included.
+    /// Starts a member that was added to the cluster, waits until it is ready or is following as a learner, and returns
+    /// its index. `initial_cluster` is a comma-separated list of `name=peer URL` for all members, including the new
+    /// one.
     ///
     /// # Errors
     /// If it does not serve within two minutes.

@@ -17,8 +17,8 @@ impl Etcd {
         Ok(file)
     }
 
-    /// Kills all members, replaces their data by a snapshot, and starts them again. `flags` are for `etcdutl snapshot
-    /// restore`. The cluster keeps its id unless they have another `--initial-cluster-token`.
+    /// Kills all members, replaces their data with a snapshot, and restarts them. `flags` are passed to `etcdutl
+    /// snapshot restore`. The cluster keeps its id unless `flags` sets a different `--initial-cluster-token`.
     ///
     /// # Errors
     /// If `etcdutl` fails, or a member does not serve within two minutes.

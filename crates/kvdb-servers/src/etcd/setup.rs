@@ -3,8 +3,8 @@
 use crate::setup::{Common, common_setup};
 use std::time::Duration;
 
-/// What [`Etcd::start`](super::Etcd::start) starts; by default one node with fast elections that writes without fsync.
-/// Members speak plain text to each other.
+/// Settings for [`Etcd::start`](super::Etcd::start). The default is one node with fast elections and no fsync. Peer
+/// traffic is unencrypted.
 #[derive(Clone, Debug)]
 pub struct EtcdSetup {
     pub(super) common: Common,
@@ -42,15 +42,15 @@ impl Default for EtcdSetup {
 common_setup!(EtcdSetup);
 
 impl EtcdSetup {
-    /// The common name of the client certificates, `root` by default. With users, it is the user of a client without a
-    /// password.
+    /// Sets the client certificates' common name (`root` by default). If authentication is enabled, a client without a
+    /// password logs in as this user.
     #[must_use]
     pub fn client_name(mut self, name: impl Into<String>) -> Self {
         self.client_name = name.into();
         self
     }
 
-    /// With users: `root` whose password is `rootpw`, and authentication switched on.
+    /// Enables authentication and creates the user `root` with the password `rootpw`.
     #[must_use]
     pub fn auth(mut self) -> Self {
         self.auth = true;
@@ -72,7 +72,7 @@ impl EtcdSetup {
         self
     }
 
-    /// The server's own timing: heartbeats of 100 ms, elections after 1 s.
+    /// Uses etcd's default timing: a 100 ms heartbeat interval and a 1 s election timeout.
     #[must_use]
     pub fn default_timing(mut self) -> Self {
         self.timing = Timing::Servers;

@@ -60,7 +60,7 @@ impl EtcdSpare {
         &self.endpoint
     }
 
-    /// The URL that its peers are to find it at.
+    /// Returns the URL at which its peers will reach it.
     #[must_use]
     pub fn peer_url(&self) -> &str {
         &self.peer_url

@@ -40,13 +40,14 @@ impl Deref for Postgres {
 }
 
 impl Postgres {
-    /// The owner of all databases, and the password with [`PostgresSetup::auth`].
+    /// The name and password of the user that owns all databases. The password applies with [`PostgresSetup::auth`].
     pub const OWNER: (&'static str, &'static str) = ("kvdb", "ownerpw");
 
     /// Starts the servers and waits until each one serves.
     ///
     /// # Errors
-    /// If the binaries are missing (the text says how to get them), or a server does not serve within two minutes.
+    /// Fails if the binaries are missing (the error explains how to get them), or a server isn't ready within two
+    /// minutes.
     pub fn start(setup: PostgresSetup) -> io::Result<Self> {
         binary::find("postgres", "postgres")?;
         retry::on_taken_port(|| Self::try_start(&setup))
@@ -55,7 +56,7 @@ impl Postgres {
     fn try_start(setup: &PostgresSetup) -> io::Result<Self> {
         let mut cluster = Cluster::new("postgres", setup.common.tls, Self::OWNER.0, leads)?;
         let dir = cluster.dir.path().to_owned();
-        // Another user has to find its files in it.
+        // The server may run as another user, who must be able to reach its files in this directory.
         fs::set_permissions(&dir, fs::Permissions::from_mode(0o711))?;
         let password = dir.join("password");
         fs::write(&password, Self::OWNER.1)?;
@@ -84,8 +85,8 @@ impl Postgres {
 
 /// Only for PostgreSQL.
 impl Cluster {
-    /// Runs SQL as the owner on one server, past its proxy, in this database. Returns the rows as text, with `|` between
-    /// columns.
+    /// Runs SQL in `database` on one server, as the owner and bypassing the proxy. Returns the rows as text, with `|`
+    /// between columns.
     ///
     /// # Errors
     /// If the server refuses it; the text says why.
@@ -113,7 +114,7 @@ impl Cluster {
         let file = directory.join(format!("{:016x}.sh", rand::random::<u64>()));
         fs::write(&file, format!("cd '{}'\nexport {environment}\n{script}\n", directory.display()))?;
         own(&file)?;
-        // psql has the environment in which the tools find their libraries.
+        // Run the script through psql, whose environment lets the tools find their libraries.
         let output = self.psql(0, "postgres", &format!("\\! sh -e '{}' 2>&1 && echo {SUCCEEDED}", file.display()))?;
         match output.strip_suffix(SUCCEEDED) {
             Some(output) => Ok(output.trim_end().to_owned()),
@@ -165,7 +166,7 @@ impl Cluster {
     }
 }
 
-/// A pooler, until it is dropped.
+/// A running pgbouncer, which is stopped on drop.
 #[derive(Debug)]
 pub struct PgBouncer {
     port: u16,
@@ -284,7 +285,7 @@ fn run(tool: &str, arguments: impl IntoIterator<Item = String>) -> io::Result<St
     let (program, arguments) = as_user("postgres", tool, arguments)?;
     let mut command = Command::new(program);
     command.args(arguments).current_dir("/").stdin(Stdio::null()).env("PGPASSWORD", Postgres::OWNER.1);
-    // libpq gives up on TLS if it may not look into `~/.postgresql`, as when root runs it as another user.
+    // libpq gives up on TLS if it can't access `~/.postgresql`, which happens when root runs a tool as another user.
     command.env("HOME", "/nonexistent");
     let output = command.output()?;
     if output.status.success() {
@@ -305,8 +306,8 @@ fn leads(member: &Member) -> bool {
     member.admin().is_ok() && psql(member, "postgres", "SELECT pg_is_in_recovery()").is_ok_and(|reply| reply == "f")
 }
 
-/// Returns whether a server replies to a login. It may ask for a password or accept the login. A server that requires
-/// TLS returns the error that it has no rule for plain text.
+/// Returns whether a server responds to a login attempt, by asking for a password or accepting the login. A server that
+/// requires TLS responds with an error saying that it has no rule for plaintext connections.
 fn accepts_logins(port: u16, user: &str) -> bool {
     let asked = || -> io::Result<Vec<u8>> {
         let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port))?;

@@ -2,8 +2,8 @@
 
 use crate::setup::{Common, common_setup};
 
-/// What [`Postgres::start`](super::Postgres::start) starts; by default one server that trusts every local client and does not
-/// wait for the disk. Further nodes are read-only replicas of the first.
+/// Settings for [`Postgres::start`](super::Postgres::start). The default is one server that trusts every local client
+/// and doesn't fsync. Additional nodes are read-only replicas of the first.
 #[derive(Clone, Debug, Default)]
 pub struct PostgresSetup {
     pub(super) common: Common,
@@ -15,14 +15,14 @@ pub struct PostgresSetup {
 common_setup!(PostgresSetup);
 
 impl PostgresSetup {
-    /// With fsync: for measurements. A killed process loses nothing without it either.
+    /// Enables fsync, for benchmarks. Killing the process loses no data even without fsync.
     #[must_use]
     pub fn fsync(mut self) -> Self {
         self.fsync = true;
         self
     }
 
-    /// Clients need a password; that of the owner is [`Postgres::OWNER`](super::Postgres::OWNER).
+    /// Requires clients to log in with a password. The owner's is in [`Postgres::OWNER`](super::Postgres::OWNER).
     #[must_use]
     pub fn auth(mut self) -> Self {
         self.auth = true;

@@ -22,8 +22,8 @@ pub(super) fn own(path: &Path) -> io::Result<()> {
     if is_root() { chown(path, Some(NOBODY), Some(NOBODY)) } else { Ok(()) }
 }
 
-/// A command that runs a program of a package as the server's user. Changing the user clears the signal for the
-/// parent's death, so it is set again.
+/// Builds a command that runs one of a package's programs as the server's user. Changing the user clears the
+/// parent-death signal, so the command sets it again.
 pub(super) fn as_user(
     package: &'static str,
     name: &str,
@@ -51,7 +51,8 @@ fn can_run(binary: &Path) -> io::Result<bool> {
     Ok(Command::new("test").arg("-x").arg(binary).uid(NOBODY).gid(NOBODY).status()?.success())
 }
 
-/// Copies a package to the temporary directory. The servers' data may be in `/dev/shm`, which often runs no programs.
+/// Copies a package to the temporary directory. The servers' data directory won't do, because it may be in `/dev/shm`,
+/// which is often mounted `noexec`.
 fn readable_copy(package: &str) -> io::Result<TempDir> {
     let (from, to) =
         (binary::directory().join(package), janitor::directory_in(&std::env::temp_dir(), "kvdb-programs-")?);

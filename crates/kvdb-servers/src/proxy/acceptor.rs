@@ -1,4 +1,4 @@
-//! The thread that listens, and stops listening.
+//! The thread that accepts connections, and closes the listener while the proxy is cut.
 
 use super::{REBIND, Shared, copy};
 use crate::ports;
@@ -8,7 +8,7 @@ use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::sync::{Arc, PoisonError};
 use std::thread::{self, JoinHandle};
 
-/// Another process may take a free port before we do: a few are tried.
+/// How many ports to try, because another process may take a free port before we bind it.
 const TRIES: usize = 10;
 
 pub(super) fn bind_somewhere() -> io::Result<TcpListener> {
@@ -35,7 +35,8 @@ fn run(shared: &Arc<Shared>, first: TcpListener) {
     loop {
         if let Some(listener) = listener.take() {
             serve(shared, &listener);
-            // Closing is not enough while a child process of another thread has a copy, between its fork and its exec.
+            // Closing isn't enough, because a child forked by another thread holds a copy of the socket until it calls
+            // exec.
             rustix::net::shutdown(&listener, rustix::net::Shutdown::Both).ok();
         }
         shared.change(|state| state.listening = false);

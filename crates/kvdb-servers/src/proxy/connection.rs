@@ -5,10 +5,10 @@ use std::net::{Shutdown, TcpStream};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-/// How long a write may wait for the other side before it looks whether the connection is dead.
+/// How long a write may block before it checks whether the connection is dead.
 const WRITE_STEP: Duration = Duration::from_millis(50);
 
-/// Both ends. The threads that copy share it; when the last of them lets go, the sockets close.
+/// The client and server sockets, shared by the copying threads. They close when the last thread drops its reference.
 #[derive(Debug)]
 pub(super) struct Connection {
     pub(super) id: u64,
@@ -63,7 +63,7 @@ impl Connection {
         self.half_closed.load(Ordering::SeqCst)
     }
 
-    /// Notes that a reply is lost; true the first time.
+    /// Records that a reply was dropped. Returns true the first time.
     pub(super) fn swallow(&self) -> bool {
         !self.swallowed.swap(true, Ordering::SeqCst)
     }

@@ -45,7 +45,7 @@ pub(super) fn run(shared: &Arc<Shared>, client: TcpStream) {
     });
 }
 
-/// Connects to the server, and makes the connection known, if it is still wanted.
+/// Connects to the server and registers the connection, unless the proxy is rejecting it.
 fn open(shared: &Shared, client: TcpStream, tag: Option<usize>) -> Option<Arc<Connection>> {
     let is_denied = |state: &State| tag.map_or(!state.denied.is_empty(), |tag| state.denied.contains(&tag));
     let unwanted = |state: &State| state.refusing || state.ended || is_denied(state);
@@ -135,7 +135,8 @@ fn send_up(shared: &Shared, connection: &Connection, bytes: &[u8]) -> Result<(),
 fn send_down(shared: &Arc<Shared>, connection: &Arc<Connection>, bytes: &[u8]) -> Result<(), Over> {
     let rules = rules(shared);
     if connection.is_half_closed() || rules.swallow.is_some() || connection.has_swallowed() {
-        // Before the count: a test that sees the count and heals the proxy must have this connection reset, too.
+        // Mark the connection before updating the count. If a test sees the count and heals the proxy, this connection
+        // must be reset too.
         let is_first = connection.swallow();
         shared.count.swallowed.fetch_add(bytes.len() as u64, Ordering::SeqCst);
         if let (true, Some(after)) = (is_first, rules.swallow) {
@@ -155,7 +156,7 @@ fn send_down(shared: &Arc<Shared>, connection: &Arc<Connection>, bytes: &[u8]) -
     })
 }
 
-/// Sends all at once, or in pieces as the rate allows; the rate is looked up before each piece.
+/// Sends `bytes`, in chunks if there is a rate limit. The limit is read again before each chunk.
 fn slowly(
     shared: &Shared,
     connection: &Connection,

@@ -72,12 +72,12 @@ impl Proxy {
         Self::start_reporting(target, Box::new(|_, _| None))
     }
 
-    /// As [`start`](Self::start); `whose` tags a connection when it is accepted, for [`deny`](Self::deny).
+    /// Like [`start`](Self::start), but `whose` tags each accepted connection for [`deny`](Self::deny).
     pub(crate) fn start_reporting(target: u16, whose: Whose) -> io::Result<Self> {
         Self::start_with(acceptor::bind_somewhere()?, target, whose)
     }
 
-    /// As [`start`](Self::start), on this port.
+    /// Like [`start`](Self::start), but listens on `port`.
     pub(crate) fn start_at(port: u16, target: u16) -> io::Result<Self> {
         Self::start_with(acceptor::bind(port)?, target, Box::new(|_, _| None))
     }
@@ -108,7 +108,7 @@ impl Proxy {
         self.reset();
     }
 
-    /// Refuses connections, and resets those there are.
+    /// Refuses new connections and resets the open ones.
     ///
     /// # Errors
     /// If the listener is not closed within 10 s.
@@ -119,17 +119,17 @@ impl Proxy {
         self.shared.until_listening(false)
     }
 
-    /// Accepts connections and keeps those there are, but forwards nothing, not even that one side has closed.
+    /// Accepts new connections and keeps existing ones open, but forwards nothing, not even a close.
     pub fn stall(&self) {
         self.shared.change(|state| state.rules.stalled = true);
     }
 
-    /// Forwards each piece, of at most 16 KiB, this much later; one after the other.
+    /// Delays each chunk (at most 16 KiB) by `by`. Chunks are forwarded sequentially, so the delays add up.
     pub fn delay(&self, by: Duration) {
         self.shared.change(|state| state.rules.delay = by);
     }
 
-    /// Forwards at most so many bytes a second each way of each connection; at least 1.
+    /// Limits each direction of each connection to `bytes_per_second`, with a minimum of 1.
     pub fn limit(&self, bytes_per_second: u64) {
         self.shared.change(|state| state.rules.rate = Some(bytes_per_second.max(1)));
     }
@@ -140,21 +140,21 @@ impl Proxy {
         self.shared.change(|state| state.rules.reset_after = Some(bytes));
     }
 
-    /// Forwards requests and swallows replies. A connection is reset `hold` after the first byte it swallowed, which
-    /// is to be longer than the server needs to apply a request.
+    /// Forwards requests but drops replies. A connection is reset `hold` after its first dropped byte, so `hold` should
+    /// be longer than the server needs to apply a request.
     pub fn drop_replies(&self, hold: Duration) {
         self.shared.change(|state| state.rules.swallow = Some(hold));
     }
 
-    /// Reports the clients of the present connections that the server has closed its side, and goes on forwarding what
-    /// they send; replies are swallowed. It outlasts [`heal`](Self::heal).
+    /// Half-closes the open connections, so clients see the server close its side. Their requests are still forwarded,
+    /// but replies are dropped. [`heal`](Self::heal) doesn't reopen these connections.
     pub fn half_close(&self) {
         for connection in self.shared.connections() {
             connection.half_close();
         }
     }
 
-    /// Resets the connections there are.
+    /// Resets all open connections.
     pub fn reset(&self) {
         for connection in self.shared.connections() {
             self.shared.reset(&connection);
@@ -179,8 +179,8 @@ impl Proxy {
         self.shared.until_listening(true)
     }
 
-    /// Resets what belongs to this tag, now and whenever it comes again. That includes connections without a tag:
-    /// they may come from that member, and one link that stays open defeats a partition.
+    /// Resets current and future connections with this tag. Untagged connections are reset too, because they may come
+    /// from the same member, and a single open link would defeat a partition.
     pub(crate) fn deny(&self, tag: usize) {
         self.shared.change(|state| {
             state.denied.insert(tag);
@@ -198,7 +198,7 @@ impl Proxy {
         self.shared.count.connections.load(Ordering::SeqCst)
     }
 
-    /// How many connections there are.
+    /// Returns the number of open connections.
     #[must_use]
     pub fn open(&self) -> usize {
         lock(&self.shared.state).connections.len()
@@ -222,7 +222,7 @@ impl Proxy {
         self.shared.count.swallowed.load(Ordering::SeqCst)
     }
 
-    /// How many HTTP/1.1 requests with this method were forwarded, to paths that begin so; the query does not count.
+    /// Returns how many HTTP/1.1 requests were forwarded with this method and path prefix. Query strings are ignored.
     #[must_use]
     pub fn requests(&self, method: &str, path_prefix: &str) -> u64 {
         self.shared.requests.count(method, path_prefix)

@@ -22,7 +22,7 @@ impl Requests {
     }
 }
 
-/// Where in the requests of one connection we are; what is not HTTP/1.1 is passed over in silence.
+/// The state of parsing one connection's requests. Anything other than HTTP/1.1 is silently ignored.
 #[derive(Debug)]
 pub(super) enum Parser {
     Head(Vec<u8>),
@@ -77,7 +77,7 @@ impl Parser {
     }
 }
 
-/// Adds bytes to `seen` until it ends with `end`; the bytes after that, if it came.
+/// Appends bytes to `seen` until it ends with `end`. Returns the remaining bytes if `end` was found.
 fn take_until<'a>(seen: &mut Vec<u8>, bytes: &'a [u8], end: &[u8]) -> Option<&'a [u8]> {
     for (index, byte) in bytes.iter().enumerate() {
         seen.push(*byte);
@@ -93,7 +93,7 @@ fn skip(left: u64, bytes: &[u8]) -> (u64, &[u8]) {
     (left - here as u64, bytes.get(here..).unwrap_or_default())
 }
 
-/// A method is of capital letters: what begins otherwise is another protocol.
+/// Returns whether `head` could start an HTTP request. Methods are uppercase, so anything else is another protocol.
 fn may_be_request(head: &[u8]) -> bool {
     head.iter().take_while(|byte| **byte != b' ').all(u8::is_ascii_uppercase)
 }

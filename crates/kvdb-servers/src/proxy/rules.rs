@@ -14,7 +14,7 @@ pub(super) struct Rules {
 }
 
 impl Rules {
-    /// How many bytes go in one piece, and how long it takes: a tenth of a second's worth.
+    /// Returns the chunk size, a tenth of a second's worth of bytes, and how long one chunk takes.
     pub(super) fn piece(&self) -> (usize, Duration) {
         let Some(rate) = self.rate else { return (usize::MAX, Duration::ZERO) };
         let piece = (rate / 10).max(1);

@@ -51,7 +51,8 @@ impl Redis {
     /// Starts the servers, and waits until each one serves and each replica follows the primary.
     ///
     /// # Errors
-    /// If the binaries are missing (the text says how to get them), or a server does not serve within two minutes.
+    /// Fails if the binaries are missing (the error explains how to get them), or a server isn't ready within two
+    /// minutes.
     pub fn start(setup: RedisSetup) -> io::Result<Self> {
         binary::find("redis", "redis")?;
         retry::on_taken_port(|| Self::try_start(&setup))
@@ -89,8 +90,8 @@ impl Redis {
 
 /// Only for Redis.
 impl Cluster {
-    /// Runs one command as the default user on one server, past its proxy. Returns the reply as text, with one line for
-    /// each element. Begin with `-n` and a number to name a database.
+    /// Runs one command on one server, as the default user and bypassing the proxy. Returns the reply as text, with one
+    /// line per element. To select a database, start `command` with `-n` and its number.
     ///
     /// # Errors
     /// If the server is dead or paused, or refuses the command; the text says why.
@@ -104,7 +105,7 @@ impl Cluster {
         self.dir.path().join(format!("data-{index}"))
     }
 
-    /// The configuration file of a server. A line that a test appends counts from the next restart.
+    /// Returns a server's configuration file. Lines that a test appends take effect at the next restart.
     #[must_use]
     pub fn redis_conf(&self, index: usize) -> PathBuf {
         self.redis_dir(index).with_extension("conf")
@@ -247,7 +248,8 @@ fn leads(member: &Member) -> bool {
     cli(member, &["ROLE"]).is_ok_and(|reply| reply.starts_with("master"))
 }
 
-/// Whether a server replies, and has read its data. A server without a password refuses only the `AUTH`.
+/// Returns whether a server is responding and has loaded its data. A server without a password rejects the `AUTH` but
+/// still answers the `PING`.
 fn has_loaded(port: u16) -> bool {
     let reply = last_reply(port, &[&format!("AUTH {}", Redis::PASSWORD), "PING"]);
     reply.is_ok_and(|reply| !reply.is_empty() && !reply.starts_with("-LOADING"))

@@ -2,8 +2,8 @@
 
 use crate::setup::{Common, common_setup};
 
-/// What [`Redis::start`](super::Redis::start) starts; by default one server with stock settings, which is empty after a
-/// kill. Further nodes are replicas of the first. They replicate through its
+/// Settings for [`Redis::start`](super::Redis::start). The default is one server with default settings, which loses its
+/// data when killed. Additional nodes are replicas of the first. They replicate through its
 /// [`Member::peer_proxy`](crate::Member::peer_proxy), so a test can make them lag.
 #[derive(Clone, Debug, Default)]
 pub struct RedisSetup {
@@ -56,16 +56,17 @@ impl RedisSetup {
         self
     }
 
-    /// With so many [`Redis::sentinels`](super::Redis::sentinels). They know the first server by the address of its
-    /// [`Member::peer_proxy`](crate::Member::peer_proxy), and give it up after 3 s without a reply. Needs two nodes or more.
+    /// Starts `count` [`Redis::sentinels`](super::Redis::sentinels). They monitor the first server through its
+    /// [`Member::peer_proxy`](crate::Member::peer_proxy), and consider it down after 3 s without a reply. Requires at
+    /// least two nodes.
     #[must_use]
     pub fn sentinels(mut self, count: usize) -> Self {
         self.sentinels = count;
         self
     }
 
-    /// One more line of each Sentinel's configuration. [`Cluster::redis`](crate::Cluster::redis) logs in as the default user with
-    /// [`Redis::PASSWORD`](super::Redis::PASSWORD), so give another password to another user.
+    /// Adds a line to each Sentinel's configuration. [`Cluster::redis`](crate::Cluster::redis) logs in as the default
+    /// user with [`Redis::PASSWORD`](super::Redis::PASSWORD), so create another user if you need a different password.
     #[must_use]
     pub fn sentinel_config(mut self, line: &str) -> Self {
         self.sentinel_config.push(line.to_owned());
@@ -88,7 +89,7 @@ impl RedisSetup {
         self
     }
 
-    /// Whether the servers announce the port of their peers to clients, so that peers must speak TLS if clients do.
+    /// Returns whether the servers advertise their peer port to clients. If so, peers must use TLS whenever clients do.
     pub(super) fn peers_use_client_port(&self) -> bool {
         self.is_cluster || self.sentinels > 0
     }

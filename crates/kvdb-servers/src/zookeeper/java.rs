@@ -1,14 +1,14 @@
-//! Java, and the archives that a server is made of.
+//! Locates Java and the JARs that a server needs.
 
 use crate::binary::directory;
 use std::ffi::OsString;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// The archives of a server itself, with every version that may be among them.
+/// The name prefixes of ZooKeeper's own JARs, which match any 3.x version.
 const SERVER: [&str; 2] = ["zookeeper-3.", "zookeeper-jute-3."];
 
-/// The archives of the libraries that it needs.
+/// The name prefixes of the JARs that ZooKeeper depends on.
 const LIBRARIES: [&str; 8] = [
     "netty-",
     "slf4j-api.",
@@ -27,8 +27,8 @@ pub(super) struct Java {
 }
 
 impl Java {
-    /// The Java that was unpacked, else that of the system, with the server of a package: `zookeeper` or
-    /// `zookeeper-3.8`.
+    /// Finds Java, preferring the unpacked copy to the system's, and the JARs of `package` (`zookeeper` or
+    /// `zookeeper-3.8`).
     pub(super) fn find(package: &str) -> io::Result<Self> {
         let missing = |what: &str, path: &Path| {
             let path = path.display();

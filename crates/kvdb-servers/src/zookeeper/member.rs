@@ -29,7 +29,7 @@ impl Ports {
     }
 }
 
-/// What a server is made from.
+/// Everything needed to configure a server.
 pub(super) struct Plan<'a> {
     pub(super) setup: &'a ZooKeeperSetup,
     pub(super) java: &'a Java,
@@ -88,7 +88,7 @@ impl Plan<'_> {
 
 /// Only for ZooKeeper.
 impl Member {
-    /// Asks it a word of four letters, such as `srvr` or `mntr`, past its proxy.
+    /// Sends a four-letter command, such as `srvr` or `mntr`, bypassing the member's proxy.
     ///
     /// # Errors
     /// If it is dead, paused, or silent for 30 s.
@@ -103,7 +103,7 @@ impl Member {
     }
 }
 
-/// Whether it reports that it leads or is the only one.
+/// Returns whether the server reports that it is the leader or is standalone.
 pub(super) fn leads(member: &Member) -> bool {
     let status = member.admin().and_then(|port| words::ask(port, "srvr", PROBE));
     status.is_ok_and(|status| status.contains("Mode: leader") || status.contains("Mode: standalone"))

@@ -33,14 +33,14 @@ impl Deref for ZooKeeper {
 }
 
 impl ZooKeeper {
-    /// The user that may do anything where the setup asked for [`super_user`](ZooKeeperSetup::super_user), and its
-    /// password.
+    /// The name and password of the superuser that [`super_user`](ZooKeeperSetup::super_user) enables.
     pub const SUPER: (&'static str, &'static str) = ("super", "superpw");
 
     /// Starts an ensemble and waits until every server serves.
     ///
     /// # Errors
-    /// If the servers or Java are missing (the text says how to get them), or a server does not serve within two minutes.
+    /// Fails if ZooKeeper or Java is missing (the error explains how to get them), or a server isn't ready within two
+    /// minutes.
     pub fn start(setup: ZooKeeperSetup) -> io::Result<Self> {
         let java = Java::find(if setup.old { "zookeeper-3.8" } else { "zookeeper" })?;
         retry::on_taken_port(|| Self::try_start(&setup, &java))
@@ -64,7 +64,7 @@ impl Cluster {
     /// Runs commands in ZooKeeper's own shell, zkCli, as `create /a 1` or `get /a`; returns what it prints.
     ///
     /// # Errors
-    /// If it does not start, or the first server is not reached in plain text.
+    /// Fails if the shell cannot start, or cannot reach the first server without TLS.
     pub fn cli(&self, commands: &[&str]) -> io::Result<String> {
         let java = Java::find("zookeeper")?;
         let mut shell = Command::new(java.binary)

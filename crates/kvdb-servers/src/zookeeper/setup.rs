@@ -6,8 +6,8 @@ use crate::setup::{Common, common_setup};
 use crate::tls::Tls;
 use std::path::Path;
 
-/// What [`ZooKeeper::start`](super::ZooKeeper::start) starts; by default one server with ticks of 500 ms, so that
-/// sessions time out after 1 s to 40 s, which removes empty containers after half a second.
+/// Settings for [`ZooKeeper::start`](super::ZooKeeper::start). The default is one server with a 500 ms tick, which
+/// allows session timeouts from 1 s to 40 s. It removes empty containers after half a second.
 #[derive(Clone, Debug)]
 pub struct ZooKeeperSetup {
     pub(super) common: Common,
@@ -66,14 +66,14 @@ impl ZooKeeperSetup {
         self
     }
 
-    /// One more line of configuration for every server; it wins over ours of the same name.
+    /// Adds a configuration line for every server. It overrides any default with the same name.
     #[must_use]
     pub fn config(mut self, line: &str) -> Self {
         self.config.push(line.to_owned());
         self
     }
 
-    /// One more property of every Java machine, such as `jute.maxbuffer`.
+    /// Sets a system property, such as `jute.maxbuffer`, in every server's JVM.
     #[must_use]
     pub fn property(mut self, name: &str, value: &str) -> Self {
         self.properties.push(format!("-D{name}={value}"));
@@ -144,11 +144,11 @@ impl ZooKeeperSetup {
         lines.join("\n") + "\n"
     }
 
-    /// The properties of its Java machine.
+    /// Returns the JVM's flags and system properties.
     pub(super) fn properties(&self) -> Vec<String> {
         // The digest of `super:superpw`.
         const SUPER: &str = "super:g9oN2HttPfn8MMWJZ2r45Np/LIA=";
-        // The heap is that of `zkServer.sh`.
+        // The maximum heap size is the same as in `zkServer.sh`.
         let mut args: Vec<String> =
             ["-Xms64m", "-Xmx1000m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-Xshare:auto", "-XX:-UsePerfData"]
                 .map(str::to_owned)

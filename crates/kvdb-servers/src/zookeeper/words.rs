@@ -5,7 +5,7 @@ use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::time::Duration;
 
-/// Asks one word of the server at this port.
+/// Sends a four-letter command to the server on `port`, and returns the reply.
 pub(super) fn ask(port: u16, word: &str, patience: Duration) -> io::Result<String> {
     let mut stream = TcpStream::connect_timeout(&SocketAddr::from((Ipv4Addr::LOCALHOST, port)), patience)?;
     stream.set_read_timeout(Some(patience))?;
@@ -17,8 +17,8 @@ pub(super) fn ask(port: u16, word: &str, patience: Duration) -> io::Result<Strin
 
 /// The sessions in the output of `dump`: the ids before the list of ephemeral nodes.
 ///
-/// Returns `None` if their number differs from the count in the heading. The server prints sessions in groups by their
-/// deadline, and skips a session that a heartbeat moves to a new group meanwhile.
+/// Returns `None` if the number of ids differs from the count in the heading. The server prints sessions grouped by
+/// deadline, and skips a session if a heartbeat moves it to a new group during the dump.
 pub(super) fn sessions(dump: &str) -> Option<BTreeSet<i64>> {
     let known = dump.split("ephemeral nodes dump").next().unwrap_or_default();
     // The heading is `Session Sets (GROUPS)/(SESSIONS):`.
