@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use clap::{CommandFactory, FromArgMatches, Parser};
 
-/// The windows of a report are this many times shorter than the default ones.
+/// A report divides the default measurement windows by this factor.
 const SHORTER: u32 = 10;
 
 /// Compares kvdb with the raw client or database below it.

@@ -13,7 +13,7 @@ pub(crate) trait Side {
     /// Runs for about `window`.
     fn run(&mut self, window: Duration) -> Result<Work, Failure>;
 
-    /// The CPU time so far of the process that does the work, if that is another one.
+    /// Returns the CPU time used so far if the work runs in another process, or `None` if it runs in this one.
     fn other_cpu(&self) -> Option<Duration> {
         None
     }
@@ -97,7 +97,8 @@ pub(crate) enum Target {
 }
 
 impl Target {
-    /// Whether the better quartile meets it, and the median would if our side were better by the factor `noise`.
+    /// Returns whether the better quartile meets the target, and the median would too if our side were better by a
+    /// factor of `noise`.
     fn is_met_within(self, noise: f64, ratio: Quartiles) -> bool {
         match self {
             Self::AtLeast(_) => self.is_met(ratio.upper) && self.is_met(ratio.median * noise),
@@ -155,7 +156,7 @@ pub(crate) struct Quartiles {
     pub(crate) upper: f64,
 }
 
-/// JSON has `null` for a ratio to zero.
+/// Deserializes a number, reading `null` as NaN. JSON uses `null` for a ratio whose denominator was zero.
 fn number<'de, D: Deserializer<'de>>(from: D) -> Result<f64, D::Error> {
     Ok(Option::deserialize(from)?.unwrap_or(f64::NAN))
 }
@@ -211,7 +212,7 @@ pub(crate) struct Measured {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     Met,
-    /// The better quartile meets it, and the median falls short by less than the noise of the control.
+    /// The better quartile meets the target, and the median misses it by less than the control's noise.
     WithinNoise,
     Missed,
 }

@@ -1,4 +1,4 @@
-//! A member of a set of shards, whose work only waits.
+//! A member of a shard set. Its per-shard task does nothing but wait.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What one job, waiter or moved shard costs as their number grows.
+//! Measures how the cost per job, waiter or moved shard changes as their number grows.
 
 #[cfg(all(feature = "consul", feature = "etcd", feature = "postgres", feature = "redis", feature = "zookeeper"))]
 mod count;
@@ -10,13 +10,13 @@ use serde::{Deserialize, Serialize};
 #[cfg(all(feature = "consul", feature = "etcd", feature = "postgres", feature = "redis", feature = "zookeeper"))]
 pub(crate) use count::count;
 
-/// The highest factor by which a cost may rise at ten times the size.
+/// The maximum factor by which a cost may rise when the size grows tenfold.
 pub(crate) const MOST_RISE: f64 = 1.5;
 
 /// Curves that are drawn together.
 #[derive(Debug)]
 pub(crate) struct Plot {
-    /// The name of its file, and the first part of the names of its curves.
+    /// The plot's file name, which is also the prefix of its curves' names.
     pub(crate) name: &'static str,
     /// The description on the performance page.
     pub(crate) what: &'static str,

@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 
 use crate::rows::Failure;
 
-/// Dropping it kills the process, and its servers end with it.
+/// A child process. Dropping it kills the process and the servers that it started.
 pub(super) struct Child {
     name: String,
     process: std::process::Child,
@@ -25,7 +25,8 @@ impl Child {
         Ok(Self { name: name.to_owned(), process, output, started: Instant::now() })
     }
 
-    /// Returns the results that it printed last, and why some are missing. Its errors go to stderr only, because they may have paths.
+    /// Returns the last results that the child printed, and the reason if any are missing. The child's errors go only
+    /// to stderr, because they may contain paths.
     pub(super) fn finish<T: DeserializeOwned>(
         mut self,
         end: Instant,

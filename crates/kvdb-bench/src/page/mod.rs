@@ -15,7 +15,7 @@ use child::Child;
 
 /// The time limit of a run of up to 20 rounds.
 const RUN: Duration = Duration::from_secs(595);
-/// The same for one row or plot.
+/// The time limit for one row or plot.
 const PART: Duration = Duration::from_secs(90);
 
 /// The results of a run.

@@ -6,7 +6,7 @@ use super::Run;
 use crate::growth::{Curve, MOST_RISE, Plot};
 use crate::pairs::{Measured, Quartiles, Target, Unit, Verdict};
 
-/// The first part of the names of a store's rows, its heading, and what a reader must know about them.
+/// For each store: the prefix of its rows' names, its heading, and a note for readers.
 const STORES: [(&str, &str, &str); 6] = [
     ("etcd", "etcd", "The server does not sync to disk, which makes the cost of the client most visible."),
     (
@@ -121,8 +121,8 @@ fn method(page: &mut String, run: &Run) -> fmt::Result {
     Ok(())
 }
 
-/// Why pairs miss their target on two cores, as far as that was examined. The pairs are named by their `what`,
-/// and curves as `PLOT/CURVE`.
+/// Explains why pairs miss their target on two cores, where the cause is known. Pairs are identified by their `what`,
+/// and curves by `PLOT/CURVE`.
 const CAUSES: &[(&[&str], &str)] = &[
     (
         &["etcd put with `batch=true`, 128 tasks"],
@@ -221,7 +221,8 @@ fn line(page: &mut String, pair: &Measured) -> fmt::Result {
     let Measured { row, what, against, target, .. } = pair;
     let range = |of: Quartiles| format!("{} to {}", number(of.lower), number(of.upper));
     let (ratio, spread, control) = (number(pair.ratio.median), range(pair.ratio), range(pair.control));
-    // A side that prepares or waits in its window uses CPU that belongs to no operation.
+    // Show CPU only for throughput pairs: a side that prepares or waits during its window uses CPU that belongs to no
+    // operation.
     let cpu = if pair.unit == Unit::PerSecond { number(pair.cpu_ratio.median) } else { String::new() };
     write!(
         page,
@@ -272,7 +273,7 @@ mod tests {
     use crate::growth::{Point, QUEUE, SHARDS};
     use crate::pairs::{self, Goal, Pair, Work, side};
 
-    /// Goes through JSON, as the result of a child does.
+    /// Builds a result and round-trips it through JSON, like a result from a child process.
     fn measured(row: &'static str, ours: u64, raw: u64, target: Target) -> Measured {
         let time = |nanos| side(move |_| Ok(Work::Latency(1, Duration::from_nanos(nanos))));
         let pair =

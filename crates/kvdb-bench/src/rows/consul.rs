@@ -141,9 +141,10 @@ fn pair(
     })
 }
 
-/// Writes every key with kvdb. The handle then knows the keys, like one that runs for long.
+/// Starts a server and writes every key through kvdb, so that the handle has seen the keys, as a long-running one would
+/// have.
 fn open(tasks: usize, options: Options) -> Result<Fixture, Failure> {
-    // A server in memory would indent its JSON.
+    // An in-memory server would pretty-print its JSON.
     let setup = ConsulSetup::default().durable();
     // The raw client can have a connection for each task.
     let server = Consul::start(setup.config(serde_json::json!({"limits": {"http_max_conns_per_client": 1000}})))?;

@@ -45,7 +45,7 @@ pub(super) fn busy(window: Duration, mut operation: impl FnMut() -> Result<(), F
     Ok(Work::Operations(operations))
 }
 
-/// Does the same with an async operation.
+/// Like [`busy`], for an async operation.
 pub(super) async fn busy_async(
     window: Duration,
     mut operation: impl AsyncFnMut() -> Result<(), Failure>,

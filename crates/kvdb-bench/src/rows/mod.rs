@@ -62,9 +62,9 @@ type Open = fn(&Setup<'_>) -> Result<Vec<Pair>, Failure>;
 /// A row of the report.
 #[derive(Debug)]
 pub(crate) struct Row {
-    /// It begins with the store.
+    /// The row's name, which begins with the store's name.
     pub(crate) name: &'static str,
-    /// Another name that selects it.
+    /// An alternative name for selecting the row.
     alias: Option<&'static str>,
     /// The server that it starts, which is also the cargo feature; `-` if it needs none.
     pub(crate) server: &'static str,
@@ -76,7 +76,8 @@ pub(crate) struct Row {
 }
 
 impl Row {
-    /// The rows of queues take minutes. Their figures are in `page/apart.md`.
+    /// Returns whether `--report` runs this row. Queue rows take minutes, so their figures are kept in `page/apart.md`
+    /// instead.
     pub(crate) fn is_in_report(&self) -> bool {
         self.server != QUEUE_SERVERS
     }
@@ -400,7 +401,7 @@ pub(crate) fn choose(names: &[String]) -> Result<Vec<&'static Row>, Failure> {
     for name in names {
         let named: Vec<&Row> = ROWS.iter().filter(|row| row.is_called(name)).collect();
         let built: Vec<&Row> = named.iter().copied().filter(|row| row.open.is_some()).collect();
-        // Here and not later, because measuring can take an hour.
+        // Check the names up front, because measuring can take an hour.
         match named.first() {
             None => {
                 let known: Vec<&str> = ROWS.iter().map(|row| row.name).collect();

@@ -14,10 +14,11 @@ use super::{Failure, Setup};
 use crate::pairs::{Pair, side};
 
 const WINDOW: Duration = Duration::from_millis(500);
-/// Each handle has its own connections, as a process of its own would.
+/// The number of handles. Each has its own connections, as a separate process would.
 const HANDLES: usize = 64;
 
-/// `raw_put` is the least that gives revisions in the order of commits: it draws the number under a lock that the commit ends.
+/// `raw_put` does the minimum needed to assign revisions in commit order: it takes the next number while holding a lock
+/// that the commit releases.
 const SCHEMA: &str = "
     CREATE TABLE raw (key bytea PRIMARY KEY, value bytea);
     CREATE TABLE raw_log (revision bigserial PRIMARY KEY, key bytea, value bytea);
@@ -27,17 +28,17 @@ const SCHEMA: &str = "
         INSERT INTO raw_log (key, value) VALUES (k, v);
     END $$";
 const INSERT: &str = "INSERT INTO raw VALUES ($1, $2) ON CONFLICT (key) DO UPDATE SET value = excluded.value";
-/// Its commit waits until all earlier ones are on disk.
+/// Committing this statement waits until all earlier commits are on disk.
 const FLUSH: &str = "SELECT pg_logical_emit_message(true, '', '')";
 
 /// How the raw side writes.
 #[derive(Clone, Copy)]
 enum Sql {
-    /// Without revisions.
+    /// A plain insert, without revisions.
     Insert,
-    /// In order, and waits for the disk under the lock, which is fastest for one writer.
+    /// Assigns ordered revisions and syncs while holding the lock, which is fastest for a single writer.
     Alone,
-    /// In order, and waits for the disk after the lock, so that writers share a sync.
+    /// Assigns ordered revisions and syncs after releasing the lock, so that writers can share a sync.
     Ordered,
 }
 

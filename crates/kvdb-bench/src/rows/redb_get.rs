@@ -20,7 +20,7 @@ pub(super) fn get(setup: &Setup) -> Result<Vec<Pair>, Failure> {
         ours.fill()?;
         let (keys, mut at) = (shuffled(), 0);
         let (raw_keys, mut raw_at) = (keys.clone(), 0);
-        // Fills the caches. Otherwise the length of the run would decide how many of the reads are first reads.
+        // Warm the caches. Otherwise the share of cold reads would depend on the length of the run.
         for key in &keys {
             ours.runtime.block_on(ours.kv.get(key).into_future())?;
             raw_get(&raw, key)?;

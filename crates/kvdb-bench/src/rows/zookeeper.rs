@@ -17,9 +17,9 @@ use crate::pairs::{Pair, side};
 const WINDOW: Duration = Duration::from_millis(500);
 const TASKS: [usize; 2] = [16, 128];
 
-/// kvdb has as many nodes to distinguish incarnations of a key.
+/// The number of generation nodes, the same number that kvdb uses to distinguish a key's incarnations.
 const GENERATIONS: usize = 64;
-/// How many commits a session of kvdb has in progress.
+/// How many commits a kvdb session can have in flight.
 const BUDGET: usize = 64;
 
 /// The fields are dropped in this order: clients, runtime, server.
@@ -126,7 +126,8 @@ async fn read(client: &Client, node: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Does the same as a put of kvdb: reads the node and the node of its incarnation, and writes if the latter is unchanged.
+/// Does the same as a kvdb put: reads the value node and its generation node, then writes if the generation node is
+/// unchanged.
 async fn write(client: &Client, node: &str, generation: &str, value: &[u8]) -> Result<(), Failure> {
     let mut reader = client.new_multi_reader();
     reader.add_get_data(generation)?;

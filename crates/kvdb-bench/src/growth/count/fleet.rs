@@ -1,4 +1,4 @@
-//! The costs of locks and watches that must not grow with a fleet. Each row is one line of JSON.
+//! Measures the lock and watch costs that must not grow with the number of clients. Prints one line of JSON per row.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
@@ -20,7 +20,7 @@ use crate::rows::Failure;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// An idle session of PostgreSQL reports its counts after 10 s.
+/// How long to wait for PostgreSQL's statistics: an idle session reports its counts after 10 s.
 const CALMING: Duration = Duration::from_secs(12);
 const IDLE: Duration = Duration::from_secs(20);
 
@@ -31,7 +31,7 @@ const WRITES: u32 = 100;
 #[derive(Debug, Default)]
 struct Counts {
     listed_keys: AtomicU32,
-    /// Transactions that wrote a key and listed others. Only a waiter that enters a lock makes one.
+    /// Counts transactions that wrote a key and listed others, which only happens when a waiter joins a lock's queue.
     entries: AtomicU32,
 }
 
@@ -123,7 +123,8 @@ impl Counted {
         Ok(requests / IDLE.as_secs_f64())
     }
 
-    /// The writes to the lock of a periodic job, for each replica and period. A waiter that enters also leaves.
+    /// Returns the number of writes to a periodic job's lock, per replica and period. Each waiter writes twice: to join
+    /// and to leave.
     async fn lock_writes(&self) -> Result<f64, Failure> {
         let counts = Arc::default();
         let handles = try_join_all((0..REPLICAS).map(|_| self.counting(&counts))).await?;
@@ -144,7 +145,7 @@ impl Counted {
         Ok(f64::from(2 * entries) / f64::from(REPLICAS * PERIODS))
     }
 
-    /// The bytes that the server sends for a write of 200 bytes, while so many handles watch another key.
+    /// Returns how many bytes the server sends for a 200-byte write while `handles` handles watch a different key.
     async fn fan_out(&self, handles: u32) -> Result<f64, Failure> {
         let writer = self.connect().await?;
         let handles = try_join_all((0..handles).map(|_| self.connect())).await?;

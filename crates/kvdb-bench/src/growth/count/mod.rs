@@ -26,7 +26,7 @@ const FEW_SHARDS: u32 = 256;
 /// How long the bytes of an idle member are counted: two TTLs of its lease.
 const IDLE: Duration = Duration::from_secs(32);
 
-/// The time after the last lock in which a member is not yet idle.
+/// How long to let a member settle after it acquires its last lock, before treating it as idle.
 const CALMING: Duration = Duration::from_secs(3);
 
 enum Server {
@@ -43,9 +43,10 @@ struct Counted {
     server: Server,
 }
 
-/// Counts the curve `PLOT/CURVE`. Prints all points so far after each size, so that a time limit only loses the larger ones.
+/// Measures the curve `PLOT/CURVE`. Prints all points so far after each size, so that a timeout only loses the larger
+/// sizes.
 ///
-/// `idle/STORE` is no curve. It prints the bytes of an idle member with few and with many shards. Neither is
+/// Two other names are accepted. `idle/STORE` prints an idle member's traffic with few and with many shards. For
 /// `fleet/STORE`, see [`fleet`].
 pub(crate) fn count(name: &str) -> Result<(), Failure> {
     let unknown = || format!("no curve is called `{}`", name.escape_debug());
@@ -54,7 +55,7 @@ pub(crate) fn count(name: &str) -> Result<(), Failure> {
         ("waiters", "lock" | "semaphore") | ("queue" | "shards" | "idle" | "fleet", "etcd") => {
             Server::Etcd(Etcd::start(EtcdSetup::default())?)
         }
-        // A server in memory would indent its JSON.
+        // An in-memory server would pretty-print its JSON.
         ("queue" | "shards" | "idle", "Consul") => Server::Consul(Consul::start(ConsulSetup::default().durable())?),
         ("queue" | "shards" | "idle", "ZooKeeper") => Server::ZooKeeper(ZooKeeper::start(ZooKeeperSetup::default())?),
         ("queue" | "shards" | "idle" | "fleet", "PostgreSQL") => {
@@ -129,7 +130,7 @@ impl Counted {
     /// The bytes and the requests so far.
     async fn totals(&self) -> Result<[f64; 2], Failure> {
         if let Server::Postgres(server) = &self.server {
-            // A session may keep its counts to itself until it ends.
+            // A session may not report its statistics until it ends.
             let sessions = "SELECT count(*) FROM pg_stat_activity WHERE datname = 'postgres'";
             while server.psql(0, "template1", sessions)?.trim() != "0" {
                 tokio::time::sleep(POLL).await;
@@ -153,7 +154,7 @@ impl Counted {
                 server.psql(0, "template1", sum)?.trim().parse()?
             }
             Server::Redis(server) => {
-                // The total of the server includes the commands inside scripts.
+                // Count only these commands, because the server's total includes the commands that scripts run.
                 let counts = server.redis(0, &["INFO", "commandstats"])?;
                 let calls = |name| {
                     let (_, rest) = counts.split_once(&format!("cmdstat_{name}:calls="))?;
@@ -214,7 +215,7 @@ impl Counted {
         Ok(minus(self.cost(work(true)).await?, self.cost(work(false)).await?))
     }
 
-    /// The bytes a second of a member that owns all shards.
+    /// Returns the traffic, in bytes per second, of an idle member that owns all shards.
     async fn idle_bytes(&self, size: u32) -> Result<f64, Failure> {
         let mut member = Member::join(self.connect().await?, size);
         member.until_it_owns(size).await?;
@@ -233,7 +234,8 @@ impl Counted {
             handles.push(self.connect().await?);
         }
         let (holder, waiters) = handles.split_first().ok_or("no handle")?;
-        // Its watch shows the keys of the waiters. It goes past the proxy, and the server counts no request for an event.
+        // The observer watches for the waiters' keys. It doesn't affect the counts: it bypasses the proxy, and the
+        // server doesn't count events as requests.
         let mut observer = etcd_client::Client::connect(self.server.parts().0.endpoints(), None).await?;
         let held = acquire(holder, is_semaphore).await?;
         let mut keys = observer.watch("", Some(etcd_client::WatchOptions::new().with_all_keys())).await?;

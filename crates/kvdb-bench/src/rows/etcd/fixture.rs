@@ -29,7 +29,7 @@ impl Fixture {
         Self::open_with(setup, Options::new())
     }
 
-    /// Does the same, with options for the first handle.
+    /// Like `open`, with options for the first handle.
     pub(super) fn open_with(setup: &Setup<'_>, options: Options) -> Result<Arc<Self>, Failure> {
         let etcd = EtcdSetup::default().extra_args(["--quota-backend-bytes=8589934592"]);
         let server = Etcd::start(if setup.fsync { etcd.fsync() } else { etcd })?;

@@ -97,8 +97,8 @@ pub(in crate::rows) fn acquire(setup: &Setup<'_>) -> Result<Vec<Pair>, Failure> 
     ])
 }
 
-/// The transaction of a lock by hand: creates a key in a queue unless it was cancelled, and lists the queue. Deletes the key
-/// again, which is not measured.
+/// Acquires a lock with a hand-written transaction, which creates a key in a queue unless the request was cancelled,
+/// and lists the queue. Deleting the key afterwards isn't measured.
 async fn raw_acquire(mut kv: KvClient, lease: i64) -> Result<Duration, Failure> {
     let (queue, key) = (absolute("raw-queue/"), absolute("raw-queue/waiter"));
     let started = Instant::now();

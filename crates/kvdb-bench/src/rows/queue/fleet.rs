@@ -13,10 +13,10 @@ use crate::rows::Failure;
 /// How long workers run before they are measured: they connect, and get their leases.
 const WARM_UP: Duration = Duration::from_millis(500);
 
-/// The backlog of the first round. Later rounds have twice what the last one has used.
+/// The first round's backlog. Each later round gets twice as many jobs as the previous round consumed.
 const FIRST_BACKLOG: u64 = 4000;
 
-/// How long idle workers rest before jobs arrive, and how often they are asked for their tallies after that.
+/// How long workers stay idle before jobs arrive, and the interval for polling their tallies afterwards.
 const REST: Duration = Duration::from_millis(150);
 
 const LONGEST_WAIT: Duration = Duration::from_secs(30);
@@ -33,11 +33,12 @@ pub(super) struct Shape {
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Load {
-    /// The value is the rate at which the workers drain a backlog.
+    /// Measures the rate at which the workers drain a backlog.
     Backlog,
-    /// So many jobs arrive before idle workers. The value is their median wait.
+    /// Adds this many jobs while the workers are idle, and measures the jobs' median wait.
     Arrivals(usize),
-    /// The same, but the producer adds each job when the previous one is acknowledged, and not all in one request.
+    /// Like `Arrivals`, but the producer adds each job after the previous one is acknowledged, instead of all in one
+    /// request.
     Series(usize),
 }
 
@@ -74,7 +75,8 @@ fn ask(processes: &mut [Process], command: &str) -> Result<Vec<Tally>, Failure> 
     processes.iter_mut().map(reply).collect()
 }
 
-/// Its processes start with the first round, and its workers run only during its own rounds.
+/// One side's producer and workers. The processes start with the first round, and the workers run only during this
+/// side's rounds.
 pub(super) struct Fleet {
     program: Program,
     queue: String,

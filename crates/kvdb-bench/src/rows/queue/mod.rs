@@ -1,4 +1,4 @@
-//! The queue beside BullMQ on Redis, and beside graphile-worker on PostgreSQL. Each worker is a process of its own.
+//! Compares kvdb's queue with BullMQ on Redis and graphile-worker on PostgreSQL. Each worker is a separate process.
 
 mod fleet;
 mod worker;
@@ -51,7 +51,7 @@ pub(super) fn postgres(setup: &Setup<'_>) -> Result<Vec<Pair>, Failure> {
     Ok(pairs(&ours("postgres", member.endpoint().to_owned(), server)?, &peer, "graphile-worker 0.17"))
 }
 
-/// Returns the script of the peers' worker.
+/// Installs the queue libraries that we compare against, and returns the path of their worker script.
 fn install_peers(dir: &Path) -> Result<PathBuf, Failure> {
     fs::create_dir_all(dir)?;
     PEER_SOURCES.iter().try_for_each(|(name, text)| fs::write(dir.join(name), text))?;
@@ -72,7 +72,7 @@ fn peer(script: PathBuf, url: String) -> Program {
     })
 }
 
-/// The server runs for as long as the result exists.
+/// Returns the program for kvdb's workers. It owns `server`, which keeps running until the program is dropped.
 fn ours(store: &'static str, endpoint: String, server: impl Sized + 'static) -> Result<Program, Failure> {
     let program = std::env::current_exe()?;
     Ok(Rc::new(move |queue| {

@@ -1,4 +1,4 @@
-//! A worker process of kvdb. `peers/worker.js` is the same for the other queues.
+//! A kvdb worker process. `peers/worker.js` is its counterpart for the other queues.
 //!
 //! It reads the commands `add JOBS`, `add-each JOBS`, `start CONCURRENCY`, `stop` and `count`, and prints a [`Tally`] after each one.
 //! `add` sends jobs in bulk, and `add-each` one after another. A job does nothing. Its value is the time at which it was added, by
@@ -26,10 +26,10 @@ const BULK: usize = 500;
 #[derive(Debug, Default, Deserialize, Serialize)]
 pub(super) struct Tally {
     pub(super) jobs: u64,
-    /// How long the first of these jobs have waited for their start.
+    /// How long each job waited before it started. Only the first `MOST_WAITS` jobs are recorded.
     pub(super) waits: Vec<u64>,
     pub(super) elapsed: u64,
-    /// Since the start of the process.
+    /// The CPU time since the process started, rather than since the last tally.
     pub(super) cpu: u64,
 }
 

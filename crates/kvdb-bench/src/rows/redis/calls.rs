@@ -77,7 +77,8 @@ pub(in crate::rows) fn watchers(_: &Setup<'_>) -> Result<Vec<Pair>, Failure> {
     ])
 }
 
-/// The CPU time for a put of a server of its own, on which this many handles watch another key.
+/// Returns a side that measures server CPU time per put, on a dedicated server where `handles` handles watch a
+/// different key.
 fn server_time(tasks: usize, handles: usize) -> Result<Box<dyn Side>, Failure> {
     let fixture = Fixture::open()?;
     let mut watching = Vec::new();
@@ -113,7 +114,8 @@ async fn our_calls(kv: Handle, verb: Verb, task: usize, end: Instant) -> Result<
     Ok(operations)
 }
 
-/// Repeats what kvdb has sent for the keys of each task. That must be one command for each call.
+/// Returns a side that replays the commands kvdb sent for each task's keys. Fails unless kvdb sent one command per
+/// call.
 fn scripts(fixture: &Arc<Fixture>, verb: Verb, tasks: usize) -> Result<Box<dyn Side>, Failure> {
     let of_task = |task| {
         let keys = own_keys(task);

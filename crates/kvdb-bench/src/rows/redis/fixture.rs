@@ -64,7 +64,7 @@ impl Fixture {
     }
 }
 
-/// Without a recovery delay, because a new store would refuse the first lock for that long.
+/// Connects without a recovery delay, because a new store would refuse the first lock until the delay had passed.
 async fn connect(server: &Redis, options: Options) -> Result<Handle, Failure> {
     let options = options.set("recovery_delay", "0s");
     let kv = Handle::connect(&kvdb_redis::FACTORY, server.endpoints(), DOMAIN, &options).await?;

@@ -1,4 +1,4 @@
-//! Locks. Each task has a lock of its own, except in a hand-over.
+//! Lock benchmarks. Each task uses its own lock, except when measuring a hand-over.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,7 +15,7 @@ use crate::rows::{Failure, Setup};
 
 /// Enough for several hand-overs; `rslock` pauses for a random time of up to 200 ms.
 const LONG_WINDOW: Duration = Duration::from_secs(2);
-/// How long the waiter has waited at the release.
+/// How long the waiter is queued before the holder releases the lock.
 const QUEUED: Duration = Duration::from_millis(20);
 const TTL: Duration = Duration::from_secs(16);
 
@@ -92,7 +92,8 @@ async fn rslocks(manager: LockManager, task: usize, end: Instant) -> Result<u64,
     Ok(operations)
 }
 
-/// Repeats what kvdb has sent for the lock of each task, on the lease of the handle. That must be two commands.
+/// Returns a side that replays the commands kvdb sent for each task's lock, using the handle's lease. Fails unless kvdb
+/// sent exactly two commands.
 fn scripts(fixture: &Arc<Fixture>, tasks: usize) -> Result<Box<dyn Side>, Failure> {
     let of_task = |task| -> Result<_, Failure> {
         let commands = record(fixture, 2, lock_and_release(&fixture.kv, &name(task)))?;
@@ -105,7 +106,8 @@ fn scripts(fixture: &Arc<Fixture>, tasks: usize) -> Result<Box<dyn Side>, Failur
 
 async fn repeat(mut raw: MultiplexedConnection, recorded: Option<Arc<Recorded>>, end: Instant) -> Result<u64, Failure> {
     let Recorded { lock, release } = &*recorded.ok_or("no recording")?;
-    // The condition of a release is the revision of its lock. No other argument is a binary number of this size.
+    // A release is conditional on the lock's revision, so substitute the new one. No other argument is a binary number
+    // of this size.
     let is_revision = |word: &[u8]| matches!(word, [0, 1..=255, _, _, _, _, _, _]);
     let mut operations = 0;
     while Instant::now() < end {

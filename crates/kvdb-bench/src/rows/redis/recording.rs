@@ -11,7 +11,8 @@ const END: &str = "end of the recording";
 /// The name of a command, and its arguments.
 pub(super) type Words = Vec<Vec<u8>>;
 
-/// Returns the commands that `work` causes, without the renewals of leases. Fails unless they are as many as `round_trips`.
+/// Returns the commands that `work` sends, excluding lease renewals. Fails unless there are exactly `round_trips` of
+/// them.
 pub(super) fn record(
     fixture: &Fixture,
     round_trips: usize,
