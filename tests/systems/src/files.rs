@@ -65,7 +65,7 @@ async fn notices_a_rename(path: PathBuf) -> Proof {
     fs::rename(&path, path.with_extension("old")).unwrap();
     let second = open(&path, Options::new()).await?;
     let _same_lock = second.lock("deploy").await?;
-    let written = first.put("version", "1").fenced_by(&lock.fence()).await;
+    let written = first.put("version", "1").fenced_by(lock.fence()).await;
     expect_kind(written, &ErrorKind::StoreGone)?;
     Ok(second.close().await?)
 }
@@ -81,16 +81,16 @@ async fn copies(path: PathBuf) -> Proof {
 }
 
 async fn rejects_its_file_as_the_log(path: PathBuf) -> Proof {
-    open(&path, Options::new()).await?.close().await?;
+    let kv = open(&path, Options::new()).await?;
     let link = path.with_extension("link");
     fs::hard_link(&path, &link).unwrap();
-    let with_log = |log: &Path| Options::new().set("wrappers", "log").set("log_path", log.display());
+    let add_log = |log: &Path| kv.add_wrapper("log", &Options::new().set("log_path", log.display()));
     for log in [&path, &path.canonicalize().unwrap(), &link] {
-        let error = expect_kind(open(&path, with_log(log)).await, &ErrorKind::InvalidConfig)?;
+        let error = expect_kind(add_log(log), &ErrorKind::InvalidConfig)?;
         ensure!(error.message().contains("the store's own file"), "{error}");
     }
     let log = path.with_extension("log");
-    let kv = open(&path, with_log(&log)).await?;
+    add_log(&log)?;
     kv.put("logged", "1").await?;
     kv.close().await?;
     ensure!(fs::read_to_string(log).unwrap().contains("logged"));
