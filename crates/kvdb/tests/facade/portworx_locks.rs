@@ -1,4 +1,5 @@
 //! Tests the lock calls of `kvdb::portworx` during an outage (contract 8.3).
+#![allow(clippy::unwrap_used)]
 
 use std::pin::pin;
 use std::sync::Arc;
