@@ -35,8 +35,9 @@ fn seeds() -> std::ops::Range<u64> {
     first..first + if std::env::var_os("KVDB_TEST_SOAK").is_some() { 40 } else { 6 }
 }
 
-/// Joins the files of a script. `read` takes a path below `src`.
-fn joined_script(read: impl Fn(&str) -> String) -> String {
+/// Joins the files of the present script.
+fn present_script() -> String {
+    let read = |path: &str| std::fs::read_to_string(format!("src/{path}")).unwrap();
     let files = read("script.rs");
     files.split("include_str!(\"").skip(1).map(|rest| read(rest.split_once('"').unwrap().0)).collect()
 }
@@ -65,7 +66,7 @@ impl Stores {
             redis::cmd("SCRIPT").arg("LOAD").arg(script).query(&mut connection).unwrap()
         };
         let released = load(released_script);
-        let present = load(&joined_script(|path| std::fs::read_to_string(format!("src/{path}")).unwrap()));
+        let present = load(&present_script());
         Self { clocked, connection, released, present, statuses: BTreeSet::new() }
     }
 
@@ -170,7 +171,7 @@ impl Stores {
 #[tokio::test]
 #[ignore = "needs Redis: ./test redis"]
 async fn random_calls_have_the_results_and_the_effects_of_the_release() {
-    let mut stores = Stores::start(&released::script());
+    let mut stores = Stores::start(released::SCRIPT);
     for seed in seeds() {
         stores.compare_seed(seed).await.unwrap_or_else(|difference| panic!("{difference}"));
     }
@@ -180,7 +181,7 @@ async fn random_calls_have_the_results_and_the_effects_of_the_release() {
 #[tokio::test]
 #[ignore = "needs Redis: ./test redis"]
 async fn calls_at_the_size_limits_have_the_results_and_the_effects_of_the_release() {
-    let mut stores = Stores::start(&released::script());
+    let mut stores = Stores::start(released::SCRIPT);
     let mut calls = calls::at_the_limits().into_iter();
     stores.compare(|_| calls.next()).await.unwrap_or_else(|difference| panic!("{difference}"));
     stores.assert_has_seen(&["ok", "again", "lease keys", "lease bytes", "range keys", "call bytes"]);
@@ -196,7 +197,7 @@ async fn the_comparison_finds_seeded_bugs() {
         ("call('ZREM', ATTACHED, from .. key)", "", "`attached`"),
         ("for index = #changes, 1, -1 do", "for index = #changes, 2, -1 do", "the content"),
     ];
-    let script = released::script();
+    let script = released::SCRIPT;
     for (correct, wrong, symptom) in bugs {
         assert!(script.contains(correct), "{correct}");
         let difference = Stores::start(&script.replace(correct, wrong)).compare_seed(1).await.expect_err(correct);

@@ -1,7 +1,6 @@
 //! The script of 0.1.7, and the form in which it takes transactions and returns their results.
 
 use std::ops::Bound;
-use std::process::Command;
 
 use kvdb_core::backend::Recovery;
 use kvdb_core::{
@@ -12,19 +11,7 @@ use kvdb_net::Newest;
 
 use super::*;
 
-const COMMIT: &str = "31fd0032";
-
-pub(super) fn script() -> String {
-    joined_script(|path| {
-        let shown =
-            Command::new("git").arg("show").arg(format!("{COMMIT}:backends/redis/src/{path}")).output().unwrap();
-        assert!(
-            shown.status.success(),
-            "this test needs the commit {COMMIT}: use a full clone, or run `git fetch --unshallow`"
-        );
-        String::from_utf8(shown.stdout).unwrap()
-    })
-}
+pub(super) const SCRIPT: &str = include_str!("../../../../../tests/fixtures/released/0.1.7/redis-script.lua");
 
 /// Returns the command and the arguments of a transaction.
 pub(super) fn words(txn: &NativeTxn) -> Vec<Vec<u8>> {
