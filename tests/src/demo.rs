@@ -10,6 +10,7 @@ use libtest_mimic::Trial;
 
 use crate::run::block_on;
 use crate::stores::Unit;
+use crate::tags::{Tag, Tagged as _};
 
 /// The promises that the demo shows.
 const PROMISES: usize = 7;
@@ -28,7 +29,7 @@ pub fn tests(stores: &[Arc<dyn Store>]) -> Vec<Trial> {
             })
         })
     };
-    stores.iter().map(test).collect()
+    stores.iter().map(|store| test(store).tagged(&[Tag::Heavy])).collect()
 }
 
 async fn embedded(store: &dyn Store) -> Proof {

@@ -26,6 +26,7 @@ pub mod server_replacement;
 mod simulated;
 pub mod statements;
 mod stores;
+pub mod tags;
 pub mod tiers;
 mod wrapped_stores;
 pub mod wrappers;

@@ -11,6 +11,7 @@ use libtest_mimic::{Failed, Trial};
 use crate::command::Running;
 use crate::network;
 use crate::outages::uri;
+use crate::tags::{Tag, Tagged as _};
 
 /// The TTL of the first holder is longer than a keep-alive can be delayed on a busy machine, and short enough to wait
 /// until it expires. The second one waits during that time, so its own TTL is longer.
@@ -41,7 +42,7 @@ pub fn tests(stores: &[&str]) -> Vec<Trial> {
             ("the holder is paused", Trouble::HolderPaused),
         ] {
             let name = format!("command: two never run under one lock when {what} [{store}]");
-            tests.push(Trial::test(name, move || one_at_a_time(store, trouble)));
+            tests.push(Trial::test(name, move || one_at_a_time(store, trouble)).tagged(&[Tag::Timing]));
         }
     }
     tests

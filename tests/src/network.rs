@@ -15,6 +15,7 @@ use tokio::sync::OnceCell;
 use crate::Tier;
 use crate::engine::RunsOn;
 use crate::stores::{UNITS, Unit, Way};
+use crate::tags::Tag;
 
 /// A store on servers: how tests start and reach them.
 #[derive(Debug)]
@@ -229,8 +230,7 @@ impl Store for Network {
     }
 
     fn runs(&self, test: &Test) -> bool {
-        // That bound is the engine's, so the stores in this process prove it. It takes 64 MiB of writes.
-        !test.name.starts_with("9.6 a collector is bounded") && (self.setup.runs)(test)
+        !Tag::NotOnServers.is_on(test) && (self.setup.runs)(test)
     }
 
     async fn fixture(&self) -> Result<Box<dyn Fixture>> {

@@ -12,6 +12,7 @@ use libtest_mimic::{Failed, Trial};
 use crate::command::Running;
 use crate::network;
 use crate::run::test;
+use crate::tags::{Tag, Tagged as _};
 
 /// The URI of a store at this port of the loopback device.
 pub(crate) fn uri(store: &str, port: u16) -> String {
@@ -39,7 +40,7 @@ pub fn tests(stores: &[&str]) -> Vec<Trial> {
         tests.push(Trial::test(name("write"), move || of_a_write(store)));
         tests.push(Trial::test(name("watch"), move || of_a_watch(store)));
     }
-    tests
+    tests.into_iter().map(|test| test.tagged(&[Tag::Timing])).collect()
 }
 
 /// Cuts the connection of a command that retries a write.

@@ -10,13 +10,17 @@ use kvdb_testsuite::{Proof, ensure, ensure_eq};
 use libtest_mimic::{Failed, Trial};
 
 use crate::network;
+use crate::tags::{Tag, Tagged as _};
 
 /// Returns the tests for these stores.
 #[must_use]
 pub fn tests(stores: &[&str]) -> Vec<Trial> {
     let mut tests = Vec::new();
     for store in network::names().filter(|store| stores.contains(store)) {
-        tests.push(metered("queue costs: a job of a long backlog takes under 20 kB", store, long_backlog));
+        tests.push(
+            metered("queue costs: a job of a long backlog takes under 20 kB", store, long_backlog)
+                .tagged(&[Tag::Heavy]),
+        );
         tests.push(metered("queue costs: a limited list reads only its values", store, limited_list));
         tests.push(metered(
             "queue costs: a producer does not multiply the bytes of reading a backlog",

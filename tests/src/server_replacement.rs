@@ -16,6 +16,7 @@ use tokio::task::JoinHandle;
 
 use crate::network;
 use crate::run::{connect, test};
+use crate::tags::{Tag, Tagged as _};
 
 const KEYS: u64 = 200;
 
@@ -27,7 +28,7 @@ pub fn tests(stores: &[&str]) -> Vec<Trial> {
         let name = |what: &str| format!("replaced: {what} [{store}]");
         tests.push(test(name("watches and mirrors notice an empty server"), move || empty_server(store)));
         tests.push(test(name("mirrors continue after a restart"), move || restart(store)));
-        tests.push(test(name("mirrors continue after a failover"), move || failover(store)));
+        tests.push(test(name("mirrors continue after a failover"), move || failover(store)).tagged(&[Tag::Heavy]));
         match store {
             "postgres" => {
                 tests.push(test(name("watches and mirrors notice a dropped schema"), dropped_schema));

@@ -11,39 +11,12 @@ use kvdb_core::{Backend, Capabilities, Limits, Options, Result};
 use kvdb_testsuite::decorate::{Limited, Without};
 use kvdb_testsuite::{Coverage, Fixture, Store, Test};
 
-use crate::engine::{self, RunsOn};
+use crate::engine::RunsOn;
 use crate::stores::{WITHOUT_USERS_AND_MEMBERS, Way};
-
-/// Tests that block a thread while the store must reply. With paused time, one thread runs both the test and the store.
-const NEEDS_THREADS: &[&str] = &[
-    "4.3 without NATIVE_TXN the branch is chosen again after a conflict",
-    "4.3 without NATIVE_TXN a conflict that does not end is Contention",
-    "4.3 without NATIVE_TXN a guarded transaction that did not reach the store is sent again",
-    "7.13 cancel is idempotent, also from inside, and nothing is called after it",
-    "10.4 a guarded write that another client has undone is not applied again",
-    "10.4 equal bytes of another writer never prove a write",
-    "10.10 a handle works on a thread without a runtime",
-    "10.11 after its runtime has ended, every call returns that as an error, and locks are lost",
-    "10.12 calls time out with the cause while the handle's runtime is idle",
-];
-
-/// Tests of the engine under load. They take seconds of processor time in each profile, and every real store runs them.
-const HEAVY: &[&str] = &[
-    "7.11 a reader that stops reading costs bounded memory and hinders nobody",
-    "10.7 no verb panics on any options",
-    "10.7 no verb panics on any text",
-];
+use crate::tags::Tag;
 
 /// The simulator has no users and no members.
 const NOT_SIMULATED: Capabilities = Capabilities::USERS.union(Capabilities::MEMBERS);
-
-/// Checks that the lists name existing tests, and none that only the simulator runs.
-pub(crate) fn check_lists() {
-    let real: Vec<&Test> = engine::tests(engine::FOR_ITS_KIND).chain(kvdb_testsuite::tests()).collect();
-    for name in NEEDS_THREADS.iter().chain(HEAVY) {
-        assert!(real.iter().any(|test| test.name == *name), "no test on real stores is called {name:?}");
-    }
-}
 
 /// The profile of a store in the simulator, and which tests it runs.
 #[derive(Debug)]
@@ -106,7 +79,7 @@ impl Store for Simulated {
     }
 
     fn runs(&self, test: &Test) -> bool {
-        self.real.runs(test) && !NEEDS_THREADS.contains(&test.name) && !HEAVY.contains(&test.name)
+        self.real.runs(test) && !Tag::NeedsThreads.is_on(test) && !Tag::NotSimulated.is_on(test)
     }
 
     async fn fixture(&self) -> Result<Box<dyn Fixture>> {

@@ -9,6 +9,7 @@ use kvdb::contract::TEXT as CONTRACT;
 
 use crate::engine;
 use crate::stores::UNITS;
+use crate::tags::Tag;
 
 /// The number at the beginning of a text, such as `3.10`.
 pub(crate) fn number(text: &str) -> Option<(u32, u32)> {
@@ -50,7 +51,6 @@ pub fn print(tests: &[libtest_mimic::Trial]) -> ExitCode {
 pub fn test(mut names: Vec<String>) -> libtest_mimic::Trial {
     libtest_mimic::Trial::test("contract: each statement has a test, each test a statement", move || {
         check_tables();
-        crate::simulated::check_lists();
         // Also those that do not run because the stores are narrowed.
         names.extend(kvdb_testsuite::tests().chain(engine::tests(engine::ALL)).map(|test| test.name.to_owned()));
         names.extend(UNITS.iter().flat_map(|unit| (unit.own_tests)()).map(|test| test.name().to_owned()));
@@ -88,6 +88,10 @@ fn check_tables() {
     }
     let mut seen = BTreeSet::new();
     for test in all {
+        let is_real =
+            || kvdb_testsuite::tests().chain(engine::tests(engine::FOR_ITS_KIND)).any(|real| real.name == test.name);
+        let is_simulated = !Tag::NeedsThreads.is_on(test) && !Tag::NotSimulated.is_on(test);
+        assert!(is_simulated || is_real(), "neither the simulator nor a real store runs {}", test.name);
         assert!(seen.insert(test.name), "twice: {}", test.name);
         let untested = test.needs - tested - without_call;
         assert!(untested.is_empty(), "{} needs {untested}, and no test runs without it", test.name);

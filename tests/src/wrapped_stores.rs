@@ -8,6 +8,7 @@ use kvdb_testsuite::{Coverage, Fixture, Store, Test};
 
 use crate::engine::ON_EVERY_STORE;
 use crate::stores::Way;
+use crate::tags::Tag;
 
 /// The variable that narrows the wrappers to a list such as `log,no-quorum`; `none` leaves the bare stores alone.
 const NARROW: &str = "KVDB_TEST_WRAPPERS";
@@ -19,10 +20,6 @@ struct Under {
     wrapper: &'static str,
     options: Options,
 }
-
-/// Tests that do not run with a wrapper: random programs and stopped readers, which take long and test the store,
-/// and calls to the backend, which do not pass through wrappers.
-const LEFT_OUT: &[&str] = &["property ", "7.11 ", "10.7 the backend "];
 
 /// A wrapper does not depend on the store. So it is tested on one store in this process, and on one behind a network,
 /// where calls take time.
@@ -91,7 +88,9 @@ impl Store for Under {
 
     fn runs(&self, test: &Test) -> bool {
         let begins = |names: &[&str]| names.iter().any(|name| test.name.starts_with(name));
-        self.store.runs(test) && !begins(LEFT_OUT) && (self.store.name() == "mem" || begins(OVER_A_NETWORK))
+        // The stopped readers of rule 7.11 take long, and test the store.
+        let is_wrapped = !Tag::NotWrapped.is_on(test) && test.number() != Some("7.11");
+        self.store.runs(test) && is_wrapped && (self.store.name() == "mem" || begins(OVER_A_NETWORK))
     }
 
     async fn fixture(&self) -> Result<Box<dyn Fixture>> {

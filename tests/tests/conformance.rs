@@ -42,7 +42,6 @@ fn main() -> ExitCode {
     tests.extend(statements::own_tests());
     tests.push(guide::test());
     tests.push(kvdb_tests::list_test());
-    tests.push(tiers::lists_test(&tests));
     tests.retain(|test| tiers::tier_of(test) <= Tier::current() && tiers::phase_of(test).is_selected());
     kvdb_testsuite::main(Vec::new(), kvdb_tests::ignore_without_server(tests))
 }

@@ -10,19 +10,12 @@
 use std::process::ExitCode;
 
 use kvdb_tests::Phase;
+use kvdb_tests::tags::{Tag, Tagged as _};
 use libtest_mimic::{Arguments, Trial};
 
-/// The scenarios that flood a store, by the beginnings of their names.
-const FLOODS: &[&str] = &[
-    "a leader that is isolated ",
-    "a watch delivers the right state ",
-    "calls stay linearizable ",
-    "no write is lost, ",
-    "the checks detect ",
-];
-
+/// A scenario either floods its store or has a short deadline.
 fn phase_of(test: &Trial) -> Phase {
-    if FLOODS.iter().any(|beginning| test.name().starts_with(beginning)) { Phase::Load } else { Phase::Timing }
+    if test.has(Tag::Heavy) { Phase::Load } else { Phase::Timing }
 }
 
 fn main() -> ExitCode {

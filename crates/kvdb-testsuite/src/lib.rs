@@ -19,6 +19,8 @@ mod runner;
 mod single_keys;
 mod snapshots;
 mod store;
+#[doc(hidden)] // For the tests of this workspace.
+pub mod tags;
 pub mod tap;
 mod test;
 mod transactions;

@@ -1,3 +1,5 @@
+//! The description of one test, and the macro that lists tests.
+
 use std::fmt;
 
 use futures_util::future::BoxFuture;
@@ -8,8 +10,8 @@ use crate::{Ctx, Proof};
 /// One test of a store.
 #[derive(Clone)]
 pub struct Test {
-    /// The number of the contract's statement that it proves, a space, and what it shows. Some tests prove no single
-    /// statement and have no number.
+    /// The number of the rule that the test proves, a space, and a description. A test that proves no single rule has
+    /// no number.
     pub name: &'static str,
     /// The capabilities that the test needs. On a store without them, it is shown as ignored.
     pub needs: Capabilities,
@@ -47,10 +49,10 @@ impl fmt::Debug for Test {
     }
 }
 
-/// Lists tests as `pub(crate) const TESTS: &[Test]`. Each line has a name and an `async fn(Ctx) -> Proof`. `needs`
-/// has the capabilities that the test needs, `lacks` a capability that is taken away:
+/// Lists tests as `pub(crate) const TESTS: &[Test]`. Each line has a name and an `async fn(Ctx) -> Proof`.
 ///
-/// `@alone` before the function gives it a store that no other test uses at the same time.
+/// `needs` lists the capabilities that the test needs, and `lacks` names a capability that is taken away. `@alone` before
+/// the function gives the test a store that no other test uses at the same time. kvdb's own tests can also have `tags`.
 ///
 /// ```ignore
 /// tests! {
@@ -60,7 +62,14 @@ impl fmt::Debug for Test {
 /// ```
 #[macro_export]
 macro_rules! tests {
-    ($($name:literal $(, needs($($need:ident)|+))? $(, lacks($lack:ident))? => $(@$alone:ident)? $run:path;)*) => {
+    ($(
+        $name:literal $(, needs($($need:ident)|+))? $(, lacks($lack:ident))? $(, tags($($tag:ident),+))?
+        => $(@$alone:ident)? $run:path;
+    )*) => {
+        $($(kvdb_core::inventory::submit! {
+            $crate::tags::Tagged { name: $name, tags: &[$($crate::tags::Tag::$tag),+] }
+        })?)*
+
         /// The tests of this subject.
         pub(crate) const TESTS: &[$crate::Test] = &[$($crate::Test {
             name: $name,

@@ -21,12 +21,19 @@ use kvdb_testsuite::{Fixture, Proof, Store};
 use libtest_mimic::{Failed, Trial};
 
 use crate::run::block_on;
+use crate::tags::{Tag, Tagged as _};
 
 type Run = fn(On) -> Pin<Box<dyn Future<Output = Proof> + Send>>;
 
+struct Row {
+    name: &'static str,
+    tags: &'static [Tag],
+    run: Run,
+}
+
 macro_rules! table {
-    ($($table:ident { $($name:literal => $run:path;)* })*) => {$(
-        const $table: &[(&str, Run)] = &[$(($name, |on| Box::pin($run(on)))),*];
+    ($($table:ident { $($name:literal $(, tags($($tag:ident),+))? => $run:path;)* })*) => {$(
+        const $table: &[Row] = &[$(Row { name: $name, tags: &[$($(Tag::$tag),+)?], run: |on| Box::pin($run(on)) }),*];
     )*};
 }
 
@@ -42,7 +49,7 @@ table! {
         "13.2 tas is false on absence, and one of many wins" => kvi::tas;
         "13.3 temp_key is there on return, and heals a deletion and an overwrite" => temp_keys::heals;
         "13.3 delete ends a temporary key of the same handle" => temp_keys::given_up;
-        "13.3 temp_key outlives its TTL, and is deleted with its handle" => temp_keys::lives_with_its_handle;
+        "13.3 temp_key outlives its TTL, and is deleted with its handle", tags(Timing) => temp_keys::lives_with_its_handle;
         "13.4 dist_lock excludes others, and a second one on the same handle is LockHeld" => locks::excludes;
         "13.4 dist_lock waits for ever" => locks::waits;
         "13.4 dist_timed_lock waits its seconds, and 0 tries once" => locks::timed;
@@ -85,9 +92,9 @@ pub fn tests(stores: &[Arc<dyn Store>]) -> Vec<Trial> {
     let on_one = |store: &Arc<dyn Store>| {
         let here = if store.name() == "mem" { IN_MEMORY } else { &[] };
         let store = Arc::clone(store);
-        ON_EVERY_STORE.iter().chain(here).map(move |(name, run)| {
-            let (store, run) = (Arc::clone(&store), *run);
-            Trial::test(format!("{name} [{}]", store.label()), move || start(store, run))
+        ON_EVERY_STORE.iter().chain(here).map(move |&Row { name, tags, run }| {
+            let store = Arc::clone(&store);
+            Trial::test(format!("{name} [{}]", store.label()), move || start(store, run)).tagged(tags)
         })
     };
     stores.iter().flat_map(on_one).collect()
@@ -95,7 +102,7 @@ pub fn tests(stores: &[Arc<dyn Store>]) -> Vec<Trial> {
 
 /// The names of the tests, without their stores.
 pub fn names() -> impl Iterator<Item = &'static str> {
-    ON_EVERY_STORE.iter().chain(IN_MEMORY).map(|(name, _)| *name)
+    ON_EVERY_STORE.iter().chain(IN_MEMORY).map(|row| row.name)
 }
 
 fn start(store: Arc<dyn Store>, run: Run) -> Result<(), Failed> {

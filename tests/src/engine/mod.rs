@@ -37,7 +37,7 @@ fn checks_timing(ctx: &Ctx) -> bool {
     if ctx.store().pauses_time() {
         return true;
     }
-    assert!(crate::Phase::Timing.is_selected(), "a flood could fail this test: list it in `TIMING_IN_THE_SOAK`");
+    assert!(crate::Phase::Timing.is_selected(), "a flood could fail this test: give it the tag `TimingInSoak`");
     crate::is_soak()
 }
 

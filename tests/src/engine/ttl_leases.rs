@@ -12,7 +12,7 @@ use kvdb_testsuite::{Ctx, Proof, ensure, ensure_eq};
 tests! {
     EveryStore {
         "6.11 a key that is rewritten with a TTL keeps nine leases", needs(TTL|LEASES|LEASE_INFO) => bounded;
-        "6.11 a replaced lease stays if it has a key, is renewed or was granted to a caller", needs(TTL|LEASES|SHARED_LEASES) => in_use;
+        "6.11 a replaced lease stays if it has a key, is renewed or was granted to a caller", needs(TTL|LEASES|SHARED_LEASES), tags(TimingInSoak) => in_use;
     }
 }
 

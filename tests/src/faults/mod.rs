@@ -21,6 +21,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use kvdb_testsuite::Store;
 use libtest_mimic::{Failed, Trial};
 
+use crate::tags::{Tag, Tagged as _};
+
 /// A run on a store of this process, by its seed.
 type Run = fn(&Arc<dyn Store>, u64) -> Result<(), Failed>;
 
@@ -33,7 +35,7 @@ pub(crate) fn in_process(store: Arc<dyn Store>, seed: u64) -> Vec<Trial> {
     ];
     let test = |(what, run): (&str, Run)| {
         let store = Arc::clone(&store);
-        Trial::test(format!("{what} [{}]", store.name()), move || run(&store, seed))
+        Trial::test(format!("{what} [{}]", store.name()), move || run(&store, seed)).tagged(&[Tag::Heavy])
     };
     runs.map(test).into()
 }

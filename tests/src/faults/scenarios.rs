@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use crate::is_long;
+use crate::tags::{Tag, Tagged as _};
 use libtest_mimic::{Failed, Trial};
 
 use super::cluster::{self, Fault, Servers, inject_faults, opener};
@@ -41,9 +42,12 @@ pub(crate) fn tests(name: &'static str, start: Start, seed: u64) -> Vec<Trial> {
         Trial::test(format!("{what} [{name}]"), move || run(name, start, seed))
     };
     vec![
-        test("no write is lost, repeated or reordered when members are killed or paused", servers),
-        test("no write is lost, repeated or reordered when connections break or replies are lost", connections),
-        test("a leader that is isolated from the other members returns no stale data", partitions),
+        test("no write is lost, repeated or reordered when members are killed or paused", servers)
+            .tagged(&[Tag::Heavy]),
+        test("no write is lost, repeated or reordered when connections break or replies are lost", connections)
+            .tagged(&[Tag::Heavy]),
+        test("a leader that is isolated from the other members returns no stale data", partitions)
+            .tagged(&[Tag::Heavy]),
         test("calls without a quorum fail in time, and succeed again when it is back", quorum::lost),
         test("a disconnected lock holder reports the loss, and its fenced writes are refused", holder::cut_off),
     ]

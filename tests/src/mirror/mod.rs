@@ -15,6 +15,7 @@ use libtest_mimic::Trial;
 
 use crate::run::test;
 use crate::stores::Unit;
+use crate::tags::{Tag, Tagged as _};
 
 /// Returns the tests of pairs of these stores, and of single ones. A mirror watches one side and writes to the other.
 /// So each store is tested as each side once, with memory and with itself.
@@ -25,24 +26,27 @@ pub fn tests(stores: &[Arc<dyn Store>]) -> Vec<Trial> {
         let is_tested = |to: &&Arc<dyn Store>| from.name() == to.name() || from.name() == "mem" || to.name() == "mem";
         for to in stores.iter().filter(is_tested) {
             let between = |name: &str| format!("mirror: {name} [{} to {}]", from.label(), to.label());
-            let mut add = |name: &str, run: Run| {
+            let mut add = |name: &str, tags, run: Run| {
                 let (from, to) = (Arc::clone(from), Arc::clone(to));
-                tests.push(test(between(name), move || run(Side::of(from), Side::of(to))));
+                tests.push(test(between(name), move || run(Side::of(from), Side::of(to))).tagged(tags));
             };
-            add("both sides end equal under writes", |from, to| Box::pin(pairs::under_writes(from, to)));
-            add("dropped anywhere it goes on from there", |from, to| Box::pin(pairs::dropped(from, to)));
+            add("both sides end equal under writes", &[], |from, to| Box::pin(pairs::under_writes(from, to)));
+            add("dropped anywhere it goes on from there", &[Tag::Heavy, Tag::EngineLogic], |from, to| {
+                Box::pin(pairs::dropped(from, to))
+            });
         }
         let on = |name: &str| format!("mirror: {name} [{}]", from.label());
-        let mut add = |name: &str, run: Run| {
+        let mut add = |name: &str, tags, run: Run| {
             let store = Arc::clone(from);
-            tests.push(test(on(name), move || run(Side::of(Arc::clone(&store)), Side::of(store))));
+            tests.push(test(on(name), move || run(Side::of(Arc::clone(&store)), Side::of(store))).tagged(tags));
         };
-        add("only differences are written, extra keys go, reserved ones stay", |a, b| {
+        add("only differences are written, extra keys go, reserved ones stay", &[], |a, b| {
             Box::pin(each_store::differences(a, b))
         });
         if !Unit::of(from.name()).stands_for_its_kind() {
             continue;
         }
+        let mut add = |name: &str, run: Run| add(name, &[Tag::EngineLogic], run);
         add("a prefix is a directory, and nothing beside it is touched", |a, b| Box::pin(each_store::prefix(a, b)));
         add("leased keys become permanent and go with the source's", |a, b| Box::pin(each_store::leased(a, b)));
         add("a transaction is one commit", |a, b| Box::pin(each_store::transactions(a, b)));
@@ -65,8 +69,8 @@ pub fn tests(stores: &[Arc<dyn Store>]) -> Vec<Trial> {
     }
     let has = |name: &str| stores.iter().any(|store| store.name().starts_with(name));
     if has("etcd") && has("redb") {
-        tests
-            .push(test("mirror: killed at any moment it goes on from there [etcdv3 to redb]".to_owned(), kill::rounds));
+        let killed = test("mirror: killed at any moment it goes on from there [etcdv3 to redb]", kill::rounds);
+        tests.push(killed.tagged(&[Tag::Timing]));
     }
     tests
 }

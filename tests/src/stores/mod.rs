@@ -112,6 +112,9 @@ const NARROW: &str = "KVDB_TEST_STORES";
 /// The variable that forbids to leave out a test because its server is missing.
 const REQUIRE: &str = "KVDB_TEST_REQUIRE";
 
+/// The variable in which `./test` lists what it could not provide, such as `zookeeper-3.8`.
+const SKIPPED: &str = "KVDB_TEST_SKIPPED";
+
 /// The stores under test.
 #[derive(Debug, Default)]
 pub struct Stores {
@@ -198,15 +201,18 @@ fn missing_server(label: &str) -> Option<(&'static str, &'static str)> {
 /// Shows each test whose server was not fetched as ignored, with the command that runs it. The label at the end of a
 /// test's name says which servers it needs.
 ///
-/// If `KVDB_TEST_STORES` names the stores or `KVDB_TEST_REQUIRE` is set, such a test runs and fails.
+/// If `KVDB_TEST_STORES` names the stores or `KVDB_TEST_REQUIRE` is set, such a test runs and fails, unless `./test` has
+/// reported its server as skipped.
 #[must_use]
 pub fn ignore_without_server(tests: Vec<Trial>) -> Vec<Trial> {
-    if [NARROW, REQUIRE].iter().any(|variable| std::env::var_os(variable).is_some_and(|value| !value.is_empty())) {
-        return tests;
-    }
+    let is_strict = [NARROW, REQUIRE].iter().any(|name| std::env::var_os(name).is_some_and(|value| !value.is_empty()));
+    let skipped = std::env::var(SKIPPED).unwrap_or_default();
+    let may_be_missing = |server: &str| !is_strict || skipped.split(',').any(|skipped| skipped == server);
     let checked = |test: Trial| {
         let (_, label) = name_and_store(test.name());
-        let Some((store, server)) = missing_server(label) else { return test };
+        let Some((store, server)) = missing_server(label).filter(|(_, server)| may_be_missing(server)) else {
+            return test;
+        };
         // `./test STORE` leaves out the tests that also need another store.
         let command = if label.contains(" to ") { "./test".to_owned() } else { format!("./test {store}") };
         let ignored = Completion::ignored_with(format!("needs {server}: {command}"));

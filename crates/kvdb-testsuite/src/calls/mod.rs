@@ -22,9 +22,9 @@ tests! {
     "10.6 errors carry kind, retry class, operation, key and backend" => errors::carry;
     "10.6 the source of an error is kept" => errors::source;
     "10.6 no value or secret shows in an error, Debug or log" => errors::canary;
-    "10.7 no verb panics on any text" => @alone hostile::texts;
-    "10.7 no verb panics on any options" => @alone hostile::options;
-    "10.7 the backend never panics, whatever the bytes, ranges, batches or leases are" => @alone hostile::backend;
+    "10.7 no verb panics on any text", tags(Heavy, NotSimulated) => @alone hostile::texts;
+    "10.7 no verb panics on any options", tags(Heavy, NotSimulated) => @alone hostile::options;
+    "10.7 the backend never panics, whatever the bytes, ranges, batches or leases are", tags(NotWrapped) => @alone hostile::backend;
     "10.8 compacting a revision twice is Ok, a future one is FutureRevision", needs(COMPACT) => compact::compact;
     "10.8 compaction keeps the present state", needs(COMPACT) => compact::keeps_what_is_live;
     "10.8 unsupported: compact", lacks(COMPACT) => compact::unsupported;

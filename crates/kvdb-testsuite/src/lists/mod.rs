@@ -8,10 +8,10 @@ mod select;
 use crate::tests;
 
 tests! {
-    "5.1 enumerate is sorted by the bytes of the keys, Action Get" => enumerate::sorted;
+    "5.1 enumerate is sorted by the bytes of the keys, Action Get", tags(UnusualKeys) => enumerate::sorted;
     "5.2 the select verbs filter and copy in the order of the keys" => select::select;
     "5.2 a select verb returns an error as an error" => select::select_errors;
-    "5.3 keys returns first-level names, sorted, without duplicates" => enumerate::first_level;
+    "5.3 keys returns first-level names, sorted, without duplicates", tags(UnusualKeys) => enumerate::first_level;
     "5.3 with another separator the prefix is raw text" => enumerate::other_separators;
     "5.4 nothing there is an empty list" => enumerate::empty;
     "5.4 an error is never an empty list" => enumerate::errors;

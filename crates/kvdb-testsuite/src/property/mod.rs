@@ -15,7 +15,7 @@ use crate::help::DELAY;
 use crate::{Ctx, Failure, Proof, ensure};
 
 crate::tests! {
-    "property random programs have the results, events and history of the model" => random_programs;
+    "property random programs have the results, events and history of the model", tags(NotWrapped) => random_programs;
 }
 
 /// The number of steps of one program: enough for some history, and few enough to read.

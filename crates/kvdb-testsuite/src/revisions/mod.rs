@@ -17,6 +17,6 @@ tests! {
     "2.3 a write returns the new pair, and the previous one on request" => pairs::reply_of_a_write;
     "2.3 under racing writers every previous pair is the one right before" => pairs::previous_under_race;
     "2.3 compare verbs and deletions always return the previous pair" => pairs::previous_of_compare_verbs;
-    "2.4 a deleted pair has its old value and created revision and the deletion's revision" => pairs::deleted;
+    "2.4 a deleted pair has its old value and created revision and the deletion's revision", tags(ImplicitParents) => pairs::deleted;
     "2.5 an equal value is still a write" => pairs::equal_value;
 }

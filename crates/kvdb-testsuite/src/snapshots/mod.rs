@@ -28,7 +28,7 @@ crate::tests! {
     "9.2 prefixes are directories, reserved and impossible ones refused", needs(ATOMIC_LIST) => prefixes::directories;
     "9.3 without consistency a snapshot still has every key that existed all the time" => prefixes::inconsistent;
     "9.4 a snapshot writes nothing" => prefixes::no_marker;
-    "9.4 a snapshot never hangs" => prefixes::never_hangs;
+    "9.4 a snapshot never hangs", tags(Timing) => prefixes::never_hangs;
     "9.5 snap_put only changes the snapshot", needs(ATOMIC_LIST) => readonly::snap_put;
     "9.5 every write on a snapshot is ReadOnly", needs(ATOMIC_LIST) => readonly::every_verb;
     "7.3 from a snapshot under writers has no gap and no repeat", needs(ATOMIC_LIST|ORDERED_UPDATES|WATCH_RESUME) => onward::by_history;
@@ -41,7 +41,7 @@ crate::tests! {
     "9.6 a watch error is kept and returned" => collector::watch_error;
     "9.6 a collector whose history is gone returns an error", needs(WATCH_RESUME|COMPACT) => collector::compacted;
     "9.6 without history a collector of the past is an error", lacks(WATCH_RESUME) => collector::no_history;
-    "9.6 a collector is bounded, and an overflow is an error" => collector::overflow;
+    "9.6 a collector is bounded, and an overflow is an error", tags(Heavy, NotOnServers) => collector::overflow;
     "9.6 a snapshot and the updates since then are the present state", needs(ATOMIC_LIST) => collector::with_a_snapshot;
 }
 

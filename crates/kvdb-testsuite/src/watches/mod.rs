@@ -11,7 +11,7 @@ mod start;
 mod writers;
 
 crate::tests! {
-    "7.1 key, tree and range watches deliver puts and deletes of their target only" => events::of_the_target;
+    "7.1 key, tree and range watches deliver puts and deletes of their target only", tags(ImplicitParents) => events::of_the_target;
     "7.1 every event has the previous pair on request" => events::previous;
     "7.2 no write after the call has returned is missed" => registration::by_another_task;
     "7.2 a store's feed is registered when the call returns" => registration::of_the_store;
@@ -40,7 +40,7 @@ crate::tests! {
     "7.8 on_gap(Resync) from a revision that is gone delivers the whole state", needs(WATCH_RESUME|COMPACT) => gaps::whole_state;
     "7.9 unsupported: after a revision without history is granted if nothing has changed", lacks(WATCH_RESUME) => @alone gaps::unchanged_without_history;
     "7.9 unsupported: after a revision without history is Compacted or the whole state", lacks(WATCH_RESUME) => gaps::changed_without_history;
-    "7.11 a reader that stops reading costs bounded memory and hinders nobody" => @alone slow::stopped_reader;
+    "7.11 a reader that stops reading costs bounded memory and hinders nobody", tags(Heavy, NotSimulated) => @alone slow::stopped_reader;
     "7.11 a reader that stopped continues with the differences with on_gap(Resync)" => @alone slow::stopped_reader_resyncs;
     "7.14 a watch reports its progress on a store without other writers", needs(ORDERED_UPDATES) => @alone ordered::progress_without_other_writers;
 }

@@ -12,9 +12,9 @@ tests! {
         "10.3 reads are tried again while the store cannot be reached" => retry::reads;
         "10.4 a guarded write whose reply is lost is never its own conflict" => ambiguous_writes::reply_lost;
         "10.9 an outage is reported once when it is noticed and once when it is over" => outage::reported;
-        "10.10 a handle works on a thread without a runtime" => runtimes::without;
-        "10.12 calls time out with the cause while the handle's runtime is idle", needs(LEASES) => runtimes::idle;
-        "10.11 after its runtime has ended, every call returns that as an error, and locks are lost" => runtimes::ended;
+        "10.10 a handle works on a thread without a runtime", tags(NeedsThreads) => runtimes::without;
+        "10.12 calls time out with the cause while the handle's runtime is idle", needs(LEASES), tags(NeedsThreads) => runtimes::idle;
+        "10.11 after its runtime has ended, every call returns that as an error, and locks are lost", tags(NeedsThreads) => runtimes::ended;
     }
     EachKind {
         "10.1 the deadline bounds one page, not the whole list" => deadline::of_a_page;
@@ -23,9 +23,9 @@ tests! {
         "10.3 permanent errors are not retried" => retry::hopeless;
         "10.3 an unguarded write that may have been sent is not retried" => retry::ambiguous;
         "10.4 a guarded write that did not arrive is made again" => ambiguous_writes::not_arrived;
-        "10.4 a guarded write that another client has undone is not applied again", needs(WATCH_RESUME) => ambiguous_writes::undone;
+        "10.4 a guarded write that another client has undone is not applied again", needs(WATCH_RESUME), tags(NeedsThreads) => ambiguous_writes::undone;
         "10.4 a guarded write is not applied again by its late first attempt", needs(WATCH_RESUME|LEASES) => ambiguous_writes::late;
-        "10.4 equal bytes of another writer never prove a write" => ambiguous_writes::equal_bytes;
+        "10.4 equal bytes of another writer never prove a write", tags(NeedsThreads) => ambiguous_writes::equal_bytes;
         "10.4 a write under a lease of its own is proved by it", needs(TTL) => ambiguous_writes::own_lease;
         "10.4 an unguarded write whose reply is lost is Ambiguous and applied once" => ambiguous_writes::unguarded;
         "10.4 a guarded write that gets no reply in time is Ambiguous" => ambiguous_writes::no_reply;

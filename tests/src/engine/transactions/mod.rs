@@ -12,12 +12,12 @@ mod tx_model;
 tests! {
     EveryStore {
         "4.3 a native transaction is one step and never Contention", needs(NATIVE_TXN) => emulated::native_is_one_step;
-        "4.3 without NATIVE_TXN the branch is chosen again after a conflict", lacks(NATIVE_TXN) => emulated::chosen_again;
+        "4.3 without NATIVE_TXN the branch is chosen again after a conflict", lacks(NATIVE_TXN), tags(NeedsThreads) => emulated::chosen_again;
         "3.10 two different conditions on one property of a key are InvalidArgument" => combined::contradictions;
-        "4.5 a Tx reads its own writes and shows nothing before its commit" => tx::own_writes;
+        "4.5 a Tx reads its own writes and shows nothing before its commit", tags(UnusualKeys) => tx::own_writes;
         "4.5 reads of a Tx are repeatable" => tx::repeatable;
         "4.6 prepare fails if the commit would fail, and does not end the transaction" => tx::prepare;
-        "4.11 200 tasks raise one counter with few runs each" => transact::take_turns;
+        "4.11 200 tasks raise one counter with few runs each", tags(Timing) => transact::take_turns;
         "4.11 a call ends while other calls on its key are not polled" => transact::not_polled;
         "4.9 a transaction under the fence of a lost lock is LockLost, and nothing runs", needs(LEASES) => fence::refuses;
         "4.10 a transaction reads and deletes prefixes and ranges", needs(NATIVE_TXN) => spans::read_and_deleted;
@@ -25,7 +25,7 @@ tests! {
         "8.6 the fence of a lock decides a transaction", needs(LEASES) => fence::decides;
         "8.6 property: a write succeeds only if all of its conditions and fences hold", needs(LEASES) => combined::all_are_checked;
         "8.6 deleting an empty directory under a lost fence is LockLost", needs(LEASES) => combined::empty_directory;
-        "4.5 property: a Tx reads and commits random operations as a map does" => tx_model::random_operations;
+        "4.5 property: a Tx reads and commits random operations as a map does", tags(ImplicitParents) => tx_model::random_operations;
         "4.6 prepare counts fences and lists as the commit does" => prepare::at_the_limit_of_operations;
         "4.6 prepare detects a revoked lease if the store has LEASE_INFO", needs(LEASES) => prepare::with_a_revoked_lease;
     }
@@ -35,9 +35,9 @@ tests! {
         "4.5 a put does not discard the deletion of a prefix", needs(NATIVE_TXN) => tx_model::put_of_a_deleted_prefix;
         "4.5 a list is repeatable after a list of an overlapping directory", needs(NATIVE_TXN) => tx_model::overlapping_lists;
         "4.6 prepare counts the bytes of reads as the commit does" => prepare::at_the_limit_of_bytes;
-        "4.3 without NATIVE_TXN a conflict that does not end is Contention", lacks(NATIVE_TXN) => emulated::contention;
+        "4.3 without NATIVE_TXN a conflict that does not end is Contention", lacks(NATIVE_TXN), tags(NeedsThreads) => emulated::contention;
         "4.3 without NATIVE_TXN a lost reply is never its own conflict", lacks(NATIVE_TXN) => emulated::reply_lost;
-        "4.3 without NATIVE_TXN a guarded transaction that did not reach the store is sent again", lacks(NATIVE_TXN) => emulated::not_arrived;
+        "4.3 without NATIVE_TXN a guarded transaction that did not reach the store is sent again", lacks(NATIVE_TXN), tags(NeedsThreads) => emulated::not_arrived;
         "4.3 a native transaction with a lost reply is Ambiguous and applied once", needs(NATIVE_TXN) => emulated::native_reply_lost;
         "4.5 a commit is Modified when what was read has changed, in any way" => tx::conflicts;
         "4.5 a commit is one batch, in one revision" => tx::one_batch;
@@ -52,7 +52,7 @@ tests! {
         "4.11 a transaction that has its turn delays none on other keys" => transact::other_keys;
         "4.11 a transaction inside of another one does not wait for it" => transact::nested;
         "4.7 a closure that always conflicts is Contention within its time" => transact::always_conflicts;
-        "4.7 the closure's own error is returned only if its reads are consistent" => transact::own_error;
+        "4.7 the closure's own error is returned only if its reads are consistent", tags(Timing) => transact::own_error;
         "4.7 a closure may end its transaction itself" => transact::ends_itself;
         "4.9 without NATIVE_TXN a transaction under the fence of a lost lock is LockLost", needs(LEASES), lacks(NATIVE_TXN) => fence::refuses;
         "4.10 a deleted prefix keeps the locks in it", needs(NATIVE_TXN|LEASES) => spans::spare_locks;

@@ -16,7 +16,7 @@ tests! {
         "7.10 drop ends the server's watch" => readers::drop_ends;
         "7.10 close ends the stream with a reason" => readers::close_ends;
         "7.13 a callback's error stops the watch, and one last call says WatchStopped" => callback::stops_once;
-        "7.13 cancel is idempotent, also from inside, and nothing is called after it" => callback::cancel;
+        "7.13 cancel is idempotent, also from inside, and nothing is called after it", tags(NeedsThreads) => callback::cancel;
         "7.13 a watch that ends by itself calls the callback with the reason, once" => callback::ends;
     }
 }

@@ -3,6 +3,7 @@
 use std::io;
 
 use crate::is_long;
+use crate::tags::{Tag, Tagged as _};
 use kvdb::prelude::*;
 use kvdb_servers::{Consul, ConsulSetup};
 use libtest_mimic::{Failed, Trial};
@@ -29,13 +30,16 @@ pub(crate) fn tests(seed: u64) -> Vec<Trial> {
         Trial::test(format!("{what} [consul]"), move || run("consul", start, seed))
     };
     vec![
-        test("no write is lost, repeated or reordered when leaders are killed or paused", servers),
-        test("no write is lost, repeated or reordered when connections break or replies are lost", connections),
+        test("no write is lost, repeated or reordered when leaders are killed or paused", servers)
+            .tagged(&[Tag::Heavy]),
+        test("no write is lost, repeated or reordered when connections break or replies are lost", connections)
+            .tagged(&[Tag::Heavy]),
         test("calls without a quorum fail in time, and succeed again when it is back", quorum::lost),
         test("a disconnected lock holder reports the loss, and its fenced writes are refused", holder::cut_off),
         test("a watch delivers the right state and every deletion while servers are killed", |name, start, seed| {
             watch::held(name, start, |_, _| Ok(0), seed)
-        }),
+        })
+        .tagged(&[Tag::Heavy]),
         test("after a restore, a watch delivers the differences or ends with an error", restored::gone_back),
         test("each refusal of Consul has its error kind and names the next step", errors::explained),
     ]

@@ -25,6 +25,7 @@ use crate::network::{
     without_kept_leases,
 };
 use crate::simulated::Simulation;
+use crate::tags::Tag;
 
 pub(super) const UNIT: Unit = Unit {
     name: "etcd",
@@ -96,8 +97,7 @@ const SETUPS: &[Setup] = &[
         label: "etcdv3 with lock_layout=portworx",
         lock_layout: LockLayout::Portworx,
         backend: Coverage::Nothing,
-        // That test deletes only the queue of a lock, but here the lock also has the Go library's key.
-        runs: |test| in_etcds_layout(test) && !test.name.starts_with("8.7 a second release"),
+        runs: |test| in_etcds_layout(test) && !Tag::NotPortworxLayout.is_on(test),
         ..USUAL
     },
     Setup {
@@ -122,17 +122,9 @@ fn own_tests() -> Vec<Trial> {
 /// Whether a test of locks also holds in etcd's layout. Other tests check promises of kvdb's own layout, or use its
 /// keys and its shared lease.
 fn in_etcds_layout(test: &Test) -> bool {
-    const OWN_LAYOUT: &[&str] = &[
-        "8.1 a free lock takes one call",
-        "8.4 an enqueue that arrives after",
-        "8.5 lost() resolves when the store reports the loss",
-        "8.8 lost: ",
-        "8.10 ",
-        "8.11 ",
-        "8.12 ",
-        "8.13 ",
-    ];
-    test.name.starts_with("8.") && !OWN_LAYOUT.iter().any(|name| test.name.starts_with(name))
+    const ABOUT_LAYOUTS: &[&str] = &["8.10", "8.11", "8.12", "8.13"];
+    let is_of_any_layout = |rule: &str| rule.starts_with("8.") && !ABOUT_LAYOUTS.contains(&rule);
+    test.number().is_some_and(is_of_any_layout) && !Tag::KvdbLayout.is_on(test)
 }
 
 /// One server with users. One user may only access its prefix.

@@ -3,6 +3,7 @@
 use std::io;
 
 use crate::is_long;
+use crate::tags::{Tag, Tagged as _};
 use kvdb::prelude::*;
 use kvdb_servers::{Postgres, PostgresSetup};
 use libtest_mimic::{Failed, Trial};
@@ -26,8 +27,10 @@ pub(crate) fn tests(seed: u64) -> Vec<Trial> {
         Trial::test(format!("{what} [postgres]"), move || run("postgres", start, seed))
     };
     vec![
-        test("no write is lost, repeated or reordered when the server is killed or paused", servers),
-        test("no write is lost, repeated or reordered when connections break or replies are lost", connections),
+        test("no write is lost, repeated or reordered when the server is killed or paused", servers)
+            .tagged(&[Tag::Heavy]),
+        test("no write is lost, repeated or reordered when connections break or replies are lost", connections)
+            .tagged(&[Tag::Heavy]),
         test("a disconnected lock holder reports the loss, and its fenced writes are refused", holder::cut_off),
     ]
 }

@@ -10,6 +10,7 @@ use crate::faults::cluster::{Fault, Servers};
 use crate::faults::holder;
 use crate::faults::scenarios::{Start, Way, under_load};
 use crate::is_long;
+use crate::tags::{Tag, Tagged as _};
 
 /// Starts a server. Its clients have no recovery delay, so that locks change hands between the kills.
 fn start() -> io::Result<Servers> {
@@ -24,8 +25,10 @@ pub(crate) fn tests(seed: u64) -> Vec<Trial> {
         Trial::test(format!("{what} [redis]"), move || run("redis", start, seed))
     };
     vec![
-        test("no write is lost, repeated or reordered when the server is killed or paused", servers),
-        test("no write is lost, repeated or reordered when connections break or replies are lost", connections),
+        test("no write is lost, repeated or reordered when the server is killed or paused", servers)
+            .tagged(&[Tag::Heavy]),
+        test("no write is lost, repeated or reordered when connections break or replies are lost", connections)
+            .tagged(&[Tag::Heavy]),
         test("a disconnected lock holder reports the loss, and its fenced writes are refused", holder::cut_off),
     ]
 }

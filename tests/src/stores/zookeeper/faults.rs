@@ -5,6 +5,7 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use crate::is_long;
+use crate::tags::{Tag, Tagged as _};
 use kvdb::prelude::*;
 use kvdb_servers::{Proxy, ZooKeeper, ZooKeeperSetup};
 use libtest_mimic::{Failed, Trial};
@@ -37,14 +38,17 @@ pub(crate) fn tests(seed: u64) -> Vec<Trial> {
         Trial::test(format!("{what} [zookeeper]"), move || run("zookeeper", start, seed))
     };
     vec![
-        test("no write is lost, repeated or reordered when leaders are killed or paused", servers),
-        test("no write is lost, repeated or reordered when connections break or replies are lost", connections),
+        test("no write is lost, repeated or reordered when leaders are killed or paused", servers)
+            .tagged(&[Tag::Heavy]),
+        test("no write is lost, repeated or reordered when connections break or replies are lost", connections)
+            .tagged(&[Tag::Heavy]),
         test("calls without a quorum fail in time, and succeed again when it is back", quorum::lost),
         test("a disconnected lock holder reports the loss, and its fenced writes are refused", holder::cut_off),
         test(
             "a watch delivers the right state and every deletion although servers and a session end",
             |name, start, seed| watch::held(name, start, expire, seed),
-        ),
+        )
+        .tagged(&[Tag::Heavy]),
         Trial::test(
             "nothing stays blocked after a restore that a session survives [zookeeper]",
             restored::nothing_stays_blocked,

@@ -19,6 +19,7 @@ use crate::Tier;
 use crate::engine::{FOR_ITS_KIND, IN_SIMULATED_TIME, ON_EVERY_STORE};
 use crate::network::{Login, Servers, Setup, as_user, depends_on_members, depends_on_rights, without_kept_leases};
 use crate::simulated::Simulation;
+use crate::tags::Tag;
 
 pub(super) const UNIT: Unit = Unit {
     name: "zookeeper",
@@ -99,7 +100,8 @@ const SETUPS: &[Setup] = &[
         engine: ON_EVERY_STORE,
         runs: |test| {
             ["1.", "2.", "3.", "4.", "5.", "7."].iter().any(|chapter| test.name.starts_with(chapter))
-                && !NOT_PLAIN.contains(&test.name)
+                && !Tag::UnusualKeys.is_on(test)
+                && !Tag::ImplicitParents.is_on(test)
         },
         ..USUAL
     },
@@ -139,35 +141,3 @@ fn shared_zookeeper() -> ZooKeeperSetup {
 fn own_tests() -> Vec<Trial> {
     vec![crate::foreign::test(USUAL.label, "command: data of other programs is found by layout=plain", foreign::znodes)]
 }
-
-/// Tests of statements that do not hold in ZooKeeper's plain layout. The notes in the contract explain why.
-const NOT_PLAIN: &[&str] = &[
-    // No znode can have such keys.
-    "1.1 keys that differ only in their slashes are different keys",
-    "1.2 control characters can be in a key",
-    "1.2 keys that are not UTF-8 can be used by their listed names",
-    "1.2 all text works",
-    "1.3 a domain is a literal prefix",
-    "1.3 the key that is named like the domain's prefix is outside",
-    "1.4 a prefix is a directory to every verb",
-    "1.4 the empty prefix is the whole domain",
-    "1.4 ranges have the bounds that were given",
-    "1.4 watches of prefixes and ranges only deliver their own keys",
-    "3.9 delete_tree returns the number of deleted keys and deletes nothing else",
-    "3.9 without DELETE_RANGE it works in pages, each atomic",
-    "4.1 keys are spelled as everywhere, reserved and impossible ones refused",
-    "4.5 a Tx reads its own writes and shows nothing before its commit",
-    "5.1 enumerate is sorted by the bytes of the keys, Action Get",
-    "5.3 keys returns first-level names, sorted, without duplicates",
-    // Every znode is a key, and a znode with children cannot be deleted.
-    "1.5 a key has a value and children at once",
-    "1.5 implicit parents are no keys",
-    "2.4 a deleted pair has its old value and created revision and the deletion's revision",
-    "3.1 get returns the pair or nothing",
-    "3.3 without LINEARIZABLE_READS plain reads still work",
-    "3.8 delete returns the old pair, and refuses an absent key",
-    "4.2 a value compare on an absent key is false, also !=",
-    "4.3 without NATIVE_TXN absent keys compare alike",
-    "4.5 property: a Tx reads and commits random operations as a map does",
-    "7.1 key, tree and range watches deliver puts and deletes of their target only",
-];

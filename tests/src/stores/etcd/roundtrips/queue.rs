@@ -8,12 +8,15 @@ use tokio::task::JoinSet;
 
 use super::etcd::{Counted, test};
 use crate::queue_costs::{backlog, failing_jobs, fill, metered};
+use crate::tags::{Tag, Tagged as _};
 
 pub(super) fn tests() -> [Trial; 3] {
     [
         metered("queue costs: failed jobs do not make the next ones dearer", "etcdv3", failing_jobs),
-        test("queue costs: 20 clones take at most 5 requests a job", async |etcd| workers(etcd, 1).await),
-        test("queue costs: 20 queues take at most 5 requests a job", async |etcd| workers(etcd, 20).await),
+        test("queue costs: 20 clones take at most 5 requests a job", async |etcd| workers(etcd, 1).await)
+            .tagged(&[Tag::Timing]),
+        test("queue costs: 20 queues take at most 5 requests a job", async |etcd| workers(etcd, 20).await)
+            .tagged(&[Tag::Timing]),
     ]
 }
 
