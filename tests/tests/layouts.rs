@@ -350,7 +350,7 @@ fn assert_held_by<T: std::fmt::Debug>(attempt: Result<T>, id: &str) {
 }
 
 #[tokio::test]
-#[ignore = "writes the fixture; only the release may run it"]
+#[ignore = "run: manual"]
 async fn record() -> Result<()> {
     let path = std::env::var("KVDB_RECORD").expect("run this by `./test upgrade --record`");
     std::fs::write(path, serde_json::to_string_pretty(&soon(written()).await?).unwrap() + "\n").unwrap();

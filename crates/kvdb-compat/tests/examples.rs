@@ -55,7 +55,7 @@ fn in_a_file() {
 
 #[cfg(feature = "etcd")]
 #[test]
-#[ignore = "needs etcd: ./test"]
+#[ignore = "needs: etcd; run: gate"]
 fn on_etcd() {
     let servers = kvdb_servers::Etcd::start(kvdb_servers::EtcdSetup::default()).unwrap();
     let endpoint = servers.endpoints().remove(0);
@@ -72,7 +72,7 @@ fn on_etcd() {
 /// As in the Go package, `https://` without a CA file uses the certificates of the system.
 #[cfg(feature = "etcd")]
 #[test]
-#[ignore = "needs etcd: ./test"]
+#[ignore = "needs: etcd; run: gate"]
 fn on_etcd_with_tls() {
     use kvdb_servers::{Etcd, EtcdSetup, Tls};
 

@@ -6,7 +6,7 @@ use kvdb_compat::hmetcd::{self, Kvi};
 use kvdb_servers::{Etcd, EtcdSetup};
 
 #[tokio::test]
-#[ignore = "needs etcd: ./test"]
+#[ignore = "needs: etcd; run: gate"]
 async fn over_takes_the_lock_in_the_chosen_layout_and_in_that_of_etcd() -> kvdb::Result<()> {
     let server = Etcd::start(EtcdSetup::default()).unwrap();
     let uri = format!("etcd://127.0.0.1:{}/app?timeout=60s", server.member(0).unwrap().port());

@@ -15,13 +15,13 @@ use kvdb_servers::{Cluster, Proxy};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 
-/// Defines the module `silence` with every test of this file on a [`Store`].
+/// Defines the module `silence` with every test of this file on a [`Store`]. `$mark` is the reason of their `#[ignore]`.
 #[macro_export]
 macro_rules! silence_tests {
-    ($store:ident) => {
+    ($store:ident, $mark:literal) => {
         mod silence {
             $crate::silence_tests! {
-                $store:
+                $store, $mark:
                 a_read_on_a_dead_connection_is_sent_again
                 a_write_on_a_dead_connection_ends_before_its_timeout
                 calls_leave_the_only_connection_of_a_handle
@@ -31,9 +31,9 @@ macro_rules! silence_tests {
             }
         }
     };
-    ($store:ident: $($test:ident)*) => {$(
+    ($store:ident, $mark:literal: $($test:ident)*) => {$(
         #[tokio::test(flavor = "multi_thread")]
-        #[ignore = "run by ./test deployments"]
+        #[ignore = $mark]
         async fn $test() {
             $crate::silence::$test(super::$store).await;
         }

@@ -9,7 +9,7 @@ fn with_token(token: &str) -> ConsulConfig {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn a_token_with_one_prefix_can_do_everything_below_it_and_nothing_beside() {
     let own = Consul::start(ConsulSetup::default().acl()).unwrap();
     let token = own.token_for_prefix("team/app/").unwrap();
@@ -62,7 +62,7 @@ async fn a_token_with_one_prefix_can_do_everything_below_it_and_nothing_beside()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn an_unknown_token_is_unauthenticated_and_shown_nowhere() {
     let own = Consul::start(ConsulSetup::default().acl()).unwrap();
     let token = "deadbeef-0000-4000-8000-c0ffee000000";
@@ -91,7 +91,7 @@ async fn refusal_of(call: impl AsyncFn() -> kvdb_core::Result<()>) -> (ErrorKind
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn both_sides_must_show_a_certificate_that_the_other_trusts() {
     let own = Consul::start(ConsulSetup::default().tls(Tls::Mutual)).unwrap();
     let certs = own.certs().unwrap();
@@ -142,7 +142,7 @@ async fn both_sides_must_show_a_certificate_that_the_other_trusts() {
 }
 
 #[tokio::test]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn members_and_version_are_reported() {
     let store = open().await;
     let AdminReply::Members(members) = store.admin(&AdminRequest::ListMembers { within: None }).await.unwrap() else {

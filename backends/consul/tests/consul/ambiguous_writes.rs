@@ -18,7 +18,7 @@ async fn with_lost_reply(proxy: &Proxy, store: &ConsulBackend, ops: Vec<Op>) -> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn a_write_whose_reply_is_lost_is_known_by_its_number() {
     // On the shared server, a deletion of another test can overwrite the marker.
     let own = Consul::start(ConsulSetup::default()).unwrap();
@@ -46,7 +46,7 @@ async fn a_write_whose_reply_is_lost_is_known_by_its_number() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn a_write_that_nothing_proves_stays_ambiguous() {
     let (proxy, address) = proxy();
     let store = open_at(&[address], &ConsulConfig::default()).await;

@@ -6,7 +6,7 @@ use kvdb_servers::{Consul, ConsulSetup, Proxy};
 use kvdb_test_helpers::batching::{self, open};
 
 #[tokio::test]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn concurrent_calls_share_requests() {
     let consul = Consul::start(ConsulSetup::default()).unwrap();
     let proxy = Proxy::start(consul.member(0).unwrap().port()).unwrap();
@@ -19,7 +19,7 @@ async fn concurrent_calls_share_requests() {
 }
 
 #[tokio::test]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn each_call_keeps_its_result() {
     let consul = Consul::start(ConsulSetup::default().acl()).unwrap();
     let token = consul.token_for_prefix("app/mine/").unwrap();

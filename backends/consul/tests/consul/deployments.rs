@@ -13,10 +13,10 @@ const STORE: Store = Store {
     start: || Consul::start(ConsulSetup::default().default_sessions()).unwrap().cluster,
 };
 
-kvdb_test_helpers::silence_tests!(STORE);
+kvdb_test_helpers::silence_tests!(STORE, "needs: consul; run: soak-timing");
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "flood, run by ./test deployments"]
+#[ignore = "needs: consul; run: soak-floods"]
 async fn thousands_of_puts_locks_and_watches_take_at_most_32_connections() {
     let stock = Stock::start(ConsulSetup::default().default_sessions().durable());
     let kv = stock.connect("timeout=60s").await;
@@ -58,7 +58,7 @@ async fn thousands_of_puts_locks_and_watches_take_at_most_32_connections() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "run by ./test deployments"]
+#[ignore = "needs: consul; run: soak-timing"]
 async fn calls_outlast_a_silence_of_old_and_new_connections() {
     let (proxy, address) = proxy();
     let (store, key) = (open_at(&[address], &ConsulConfig::default()).await, Key::from(prefix() + "k"));

@@ -4,7 +4,7 @@ use super::*;
 use kvdb_core::Retry;
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timing: ./test soak consul"]
+#[ignore = "needs: consul; run: soak-timing"]
 async fn an_agent_that_is_gone_or_silent_is_left_for_the_next() {
     let ((one, first), (two, second)) = (proxy(), proxy());
     let began = std::time::Instant::now();
@@ -30,7 +30,7 @@ async fn an_agent_that_is_gone_or_silent_is_left_for_the_next() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn a_store_that_cannot_be_reached_opens_and_reports_it_at_the_first_call() {
     let (proxy, address) = proxy();
     proxy.cut().unwrap();
@@ -44,7 +44,7 @@ async fn a_store_that_cannot_be_reached_opens_and_reports_it_at_the_first_call()
 }
 
 #[tokio::test]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn the_endpoints_can_be_read_and_set() {
     use kvdb_core::{AdminReply, AdminRequest};
     let good = server().endpoints();
@@ -62,7 +62,7 @@ async fn the_endpoints_can_be_read_and_set() {
 }
 
 #[tokio::test]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn a_datacenter_can_be_named() {
     let key = Key::from(format!("{}k", prefix()));
     let named = |name: &str| ConsulConfig { datacenter: Some(name.into()), ..ConsulConfig::default() };

@@ -94,7 +94,7 @@ fn a_wrong_variable_is_named_without_its_value() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn the_variables_open_an_agent_with_tokens_and_mutual_tls() {
     let own = Consul::start(ConsulSetup::default().acl().tls(Tls::Mutual)).unwrap();
     let (authority, client) = (own.certs().unwrap().ca(), own.certs().unwrap().client_files());

@@ -5,7 +5,7 @@ use super::*;
 use kvdb_core::Retry;
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn a_reply_of_a_gateway_is_an_outage_whatever_its_status() {
     let gateway = Gateway::start();
     let store = gateway.open(&ConsulConfig::default()).await;
@@ -32,7 +32,7 @@ async fn a_reply_of_a_gateway_is_an_outage_whatever_its_status() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn a_write_that_the_servers_certainly_refused_is_safe_to_repeat() {
     let gateway = Gateway::start();
     let store = gateway.open(&ConsulConfig::default()).await;
@@ -68,13 +68,13 @@ async fn a_watch_outlives(refusal: (u16, &'static str)) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn a_watch_outlives_the_loss_of_the_path_to_its_datacenter() {
     a_watch_outlives((500, "rpc error making call: No path to datacenter")).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn a_watch_outlives_a_gateway_without_a_route() {
     a_watch_outlives((404, "404 page not found")).await;
 }
@@ -99,20 +99,20 @@ async fn works_without_its_url(name: &str, refused: &'static str, refusal: (u16,
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn a_key_with_a_colon_works_if_the_agent_refuses_its_url() {
     works_without_its_url("user:42", "%3A", (500, "invalid key name, keys should respect the format")).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn a_key_with_outer_blanks_or_two_dots_works_if_the_agent_refuses_its_url() {
     works_without_its_url("user  ", "%20?", (400, "invalid key name")).await;
     works_without_its_url("user..1", "..", (500, "invalid key name")).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn a_key_that_the_agent_refuses_in_a_transaction_is_an_error_with_the_way_out() {
     let gateway = Gateway::start();
     let store = gateway.open(&ConsulConfig::default()).await;

@@ -4,7 +4,7 @@ use super::*;
 use kvdb_core::ErrorKind::{LeaseNotFound, TtlNotSupported};
 
 #[tokio::test]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn a_lease_ends_its_keys_not_early_and_when_revoked() {
     let (store, other) = (open().await, open().await);
     let key = Key::from(format!("{}k", prefix()));
@@ -44,7 +44,7 @@ async fn a_lease_ends_its_keys_not_early_and_when_revoked() {
 }
 
 #[tokio::test]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn the_bounds_of_a_ttl_are_those_of_the_servers() {
     let fast = open().await;
     let slow = Consul::start(ConsulSetup::default().default_sessions()).unwrap();
@@ -69,7 +69,7 @@ async fn the_bounds_of_a_ttl_are_those_of_the_servers() {
 
 /// The handle has never seen the key, so it finds each form of the write from the refusal of the previous one.
 #[tokio::test]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn a_key_of_one_lease_goes_to_that_of_another_handle() {
     let key = Key::from(format!("{}k", prefix()));
     let first = open().await;

@@ -80,7 +80,7 @@ async fn names(store: &dyn Backend, range: &KeyRange) -> Vec<String> {
 }
 
 #[tokio::test]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn a_closed_handle_ends_its_feeds_and_refuses_calls() {
     check_close(&open().await).await;
 }

@@ -19,7 +19,7 @@ async fn operator(own: &Consul, agent: usize) -> ConsulBackend {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn a_token_that_reads_no_nodes_sees_the_health_of_the_servers() {
     let own = Consul::start(ConsulSetup::default().acl()).unwrap();
     assert_eq!(healthy(&operator(&own, 0).await).await, (1, 1));
@@ -29,7 +29,7 @@ mod deployments {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "run by ./test deployments"]
+    #[ignore = "needs: consul; run: soak-timing"]
     async fn a_second_datacenter_is_healthy_through_a_server_and_a_client_agent() {
         let [first, _second] = Consul::two_datacenters(ConsulSetup::default()).unwrap();
         let config = ConsulConfig { datacenter: Some("dc2".into()), ..ConsulConfig::default() };
@@ -39,7 +39,7 @@ mod deployments {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "run by ./test deployments"]
+    #[ignore = "needs: consul; run: soak-timing"]
     async fn a_token_that_reads_no_nodes_sees_a_dead_server() {
         let keep = serde_json::json!({"autopilot": {"cleanup_dead_servers": false}});
         let own = Consul::start(ConsulSetup::default().acl().nodes(3).config(keep)).unwrap();

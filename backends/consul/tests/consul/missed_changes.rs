@@ -22,7 +22,7 @@ fn delete_tree(prefix: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn the_deletion_of_a_parent_reaches_own_and_shared_queries() {
     let (store, parent) = (open_at(&server().endpoints(), &patient()).await, prefix());
     let mut feeds = Vec::new();
@@ -41,7 +41,7 @@ async fn the_deletion_of_a_parent_reaches_own_and_shared_queries() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn the_past_is_refused_after_the_deletion_of_a_parent() {
     let (store, parent) = (open().await, prefix());
     let directory = format!("{parent}d/");
@@ -53,7 +53,7 @@ async fn the_past_is_refused_after_the_deletion_of_a_parent() {
 
 /// A watch starts with a read beside its feed. The feed must delete each key of that read.
 #[tokio::test]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn a_short_lived_key_that_only_a_read_has_seen_is_deleted_by_the_feed() {
     let (store, prefix) = (open_at(&server().endpoints(), &patient()).await, prefix());
     let key = Key::from(format!("{prefix}k"));
@@ -87,7 +87,7 @@ async fn another_value_at_the_same_index_is_a_gap() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn a_restore_during_an_outage_is_delivered_when_that_ends() {
     let own = Consul::start(ConsulSetup::default().durable().client_proxy()).unwrap();
     let (member, key) = (own.member(0).unwrap(), Key::from("k"));
@@ -138,13 +138,13 @@ mod deployments {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "run by ./test deployments"]
+    #[ignore = "needs: consul; run: soak-timing"]
     async fn watches_on_a_frozen_leader_move_to_another_agent() {
         watches_leave_a_frozen_leader(&[0, 1, 2]).await;
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "run by ./test deployments"]
+    #[ignore = "needs: consul; run: soak-timing"]
     async fn watches_that_a_follower_forwards_move_to_the_new_leader() {
         watches_leave_a_frozen_leader(&[1]).await;
     }

@@ -39,7 +39,7 @@ async fn assert_waits(lock: LockGuard, next: impl IntoFuture<Output = kvdb_core:
 
 /// Processes of 75ab508 read and write this key. If this fails, restore the key.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn the_hold_key_of_75ab508_keeps_its_name_and_value_and_has_no_lease() {
     let (domain, store) = (prefix(), open().await);
     let kv = connect(server(), &domain, "").await;
@@ -65,7 +65,7 @@ async fn the_hold_key_of_75ab508_keeps_its_name_and_value_and_has_no_lease() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timing: ./test soak consul"]
+#[ignore = "needs: consul; run: soak-timing"]
 async fn no_successor_starts_before_valid_until() {
     let lock = async |options| {
         let (kv, other) = two_handles(options).await;
@@ -86,7 +86,7 @@ async fn no_successor_starts_before_valid_until() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn a_lost_lock_passes_on_when_its_holder_gives_it_up() {
     for way in ["release", "drop", "close"] {
         let (kv, other) = two_handles("").await;
@@ -107,7 +107,7 @@ async fn a_lost_lock_passes_on_when_its_holder_gives_it_up() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn a_release_and_a_close_leave_no_delay() {
     for options in ["", "&lock_layout=portworx"] {
         let (kv, other) = two_handles(options).await;
@@ -122,7 +122,7 @@ async fn a_release_and_a_close_leave_no_delay() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timing: ./test soak consul"]
+#[ignore = "needs: consul; run: soak-timing"]
 async fn a_try_succeeds_after_the_delay_or_without_one() {
     for (options, delay) in [("", SHORT), ("&lock_delay=false", Duration::ZERO)] {
         let (kv, other) = two_handles(options).await;
@@ -134,7 +134,7 @@ async fn a_try_succeeds_after_the_delay_or_without_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn nobody_leads_until_a_leader_whose_node_was_removed_has_resigned() {
     let (domain, node) = (prefix(), json!({"Node": "leader", "Address": "127.0.0.1"}).to_string());
     send(server(), "/v1/catalog/register", &node);
@@ -155,7 +155,7 @@ async fn nobody_leads_until_a_leader_whose_node_was_removed_has_resigned() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn the_nearest_ttl_is_granted_by_servers_that_hide_a_higher_minimum() {
     let server = Consul::start(ConsulSetup::default().acl().config(json!({"session_ttl_min": "30s"}))).unwrap();
     let kv = connect(&server, "app", &format!("&acl_token={}", server.token_for_prefix("app/").unwrap())).await;
@@ -169,7 +169,7 @@ mod deployments {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "run by ./test deployments"]
+    #[ignore = "needs: consul; run: soak-timing"]
     async fn a_waiter_starts_after_valid_until_when_a_crashed_agent_is_forced_to_leave() {
         let server = Consul::start(ConsulSetup::default()).unwrap();
         let agent = server.client_agent().unwrap();
@@ -184,7 +184,7 @@ mod deployments {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "run by ./test deployments"]
+    #[ignore = "needs: consul; run: soak-timing"]
     async fn a_key_on_a_chosen_node_outlives_the_agent() {
         let server = Consul::start(ConsulSetup::default()).unwrap();
         let agent = server.client_agent().unwrap();
@@ -200,7 +200,7 @@ mod deployments {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "run by ./test deployments"]
+    #[ignore = "needs: consul; run: soak-timing"]
     async fn locks_and_ttls_work_in_another_datacenter() {
         let [first, second] = Consul::two_datacenters(ConsulSetup::default()).unwrap();
         let (remote, local) = (connect(&first, "app", "&datacenter=dc2").await, connect(&second, "app", "").await);

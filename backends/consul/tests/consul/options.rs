@@ -37,7 +37,7 @@ async fn use_everything(store: &dyn Backend) {
 const LOGINS: [&str; 2] = ["Basic bWU6YTpi", "Basic bWU6bmV3"];
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn every_request_has_the_prefix_and_the_user_of_a_gateway() {
     let gateway = Gateway::start();
     let front = Front { prefix: "/my%20dc/consul", authorization: Some(LOGINS[0]), ..Front::default() };
@@ -56,7 +56,7 @@ async fn every_request_has_the_prefix_and_the_user_of_a_gateway() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn a_gateway_that_asks_for_a_user_is_an_outage_only_if_none_was_needed_before() {
     let gateway = Gateway::start();
     let (earlier, key) = (connect(gateway.endpoints(), &[]).await.unwrap(), Key::from(prefix()));
@@ -71,7 +71,7 @@ async fn a_gateway_that_asks_for_a_user_is_an_outage_only_if_none_was_needed_bef
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn every_request_for_keys_and_sessions_has_the_namespace_and_the_partition() {
     const SCOPE: &str = "partition=eu&ns=team";
     let gateway = Gateway::start();
@@ -96,7 +96,7 @@ async fn every_request_for_keys_and_sessions_has_the_namespace_and_the_partition
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn an_agent_without_namespaces_or_partitions_gets_no_write_for_one() {
     let key = Key::from(format!("{}k", prefix()));
     for option in ["namespace", "partition"] {
@@ -113,7 +113,7 @@ async fn an_agent_without_namespaces_or_partitions_gets_no_write_for_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn the_limits_follow_the_options_and_a_raised_agent_takes_them() {
     let limits = serde_json::json!({"limits": {"kv_max_value_size": 1 << 20}});
     let own = Consul::start(ConsulSetup::default().config(limits)).unwrap();

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 #[tokio::test]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn every_text_is_a_key_and_every_byte_a_value() {
     let store = open().await;
     let prefix = prefix();
@@ -56,7 +56,7 @@ async fn every_text_is_a_key_and_every_byte_a_value() {
 use kvdb_core::Bytes;
 
 #[tokio::test]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn a_listing_is_cut_as_it_was_asked_for() {
     let store = open().await;
     let prefix = prefix();
@@ -109,7 +109,7 @@ async fn a_listing_is_cut_as_it_was_asked_for() {
 }
 
 #[tokio::test]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn a_key_that_is_not_text_can_be_written_read_and_listed() {
     let store = open().await;
     let prefix = prefix();
@@ -121,7 +121,7 @@ async fn a_key_that_is_not_text_can_be_written_read_and_listed() {
 }
 
 #[tokio::test]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn a_revision_is_never_behind_what_the_handle_has_received() {
     let store = open().await;
     let (one, other) = (prefix(), prefix());
@@ -138,7 +138,7 @@ async fn a_revision_is_never_behind_what_the_handle_has_received() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn several_keys_are_read_at_one_revision() {
     let (store, writer, prefix) = (open().await, open().await, prefix());
     let keys = ["a", "b", "c"].map(|name| Key::from(format!("{prefix}{name}")));

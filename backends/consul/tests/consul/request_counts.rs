@@ -26,7 +26,7 @@ impl Counter {
 }
 
 #[tokio::test]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn each_verb_takes_the_fewest_requests_there_can_be() {
     let (proxy, address) = proxy();
     let store = open_at(&[address], &ConsulConfig::default()).await;

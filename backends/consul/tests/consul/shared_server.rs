@@ -46,7 +46,7 @@ impl Stock {
 const KEYS: &str = r#"key_prefix "app/" { policy = "write" }"#;
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn a_put_without_rights_on_sessions_keeps_the_lock_of_another_program() {
     let stock = Stock::start(ConsulSetup::default().acl());
     written(&stock.open_with(KEYS).await, vec![], put(&"app/theirs".into(), "v")).await;
@@ -54,7 +54,7 @@ async fn a_put_without_rights_on_sessions_keeps_the_lock_of_another_program() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn a_put_with_a_ttl_does_not_take_the_lock_of_another_program() {
     let stock = Stock::start(ConsulSetup::default());
     let kv = stock.connect("timeout=20s").await;
@@ -67,7 +67,7 @@ async fn a_put_with_a_ttl_does_not_take_the_lock_of_another_program() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn opening_and_locking_log_no_error_in_the_agent() {
     for setup in [ConsulSetup::default(), ConsulSetup::default().acl()] {
         let stock = Stock::start(setup);
@@ -88,7 +88,7 @@ async fn opening_and_locking_log_no_error_in_the_agent() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn a_token_that_only_reads_can_read_and_check_absent_keys_together() {
     let stock = Stock::start(ConsulSetup::default().acl());
     let store = stock.open_with(r#"key_prefix "app/" { policy = "read" }"#).await;
@@ -110,7 +110,7 @@ async fn a_token_that_only_reads_can_read_and_check_absent_keys_together() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn check_and_prepare_work_with_rights_on_part_of_a_domain() {
     let stock = Stock::start(ConsulSetup::default().acl());
     let token = stock.server.token_for_prefix("app/part/").unwrap();
@@ -123,7 +123,7 @@ async fn check_and_prepare_work_with_rights_on_part_of_a_domain() {
 }
 
 #[tokio::test]
-#[ignore = "timing: ./test soak consul"]
+#[ignore = "needs: consul; run: soak-timing"]
 async fn calls_in_the_queue_are_not_ambiguous() {
     let stock = Stock::start(ConsulSetup::default());
     let kv = stock.connect("timeout=2s").await;
@@ -156,7 +156,7 @@ async fn a_keep_alive_does_not_wait_for_calls() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn an_agent_at_its_limit_is_reported_with_the_setting() {
     let own = Consul::start(ConsulSetup::default()).unwrap();
     let port = own.member(0).unwrap().port();
@@ -168,7 +168,7 @@ async fn an_agent_at_its_limit_is_reported_with_the_setting() {
 
 /// The agent counts the connection of a blocking query until that ends, also if the client has closed it.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn dropped_watches_do_not_use_up_the_connections_of_the_host() {
     let stock = Stock::start(ConsulSetup::default());
     let config = ConsulConfig { watch_wait: Duration::from_secs(600), ..ConsulConfig::default() };
@@ -219,13 +219,13 @@ async fn many_watches(stock: &Stock) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn watches_share_queries_with_a_narrow_token_and_read_no_other_value() {
     many_watches(&Stock::start(ConsulSetup::default().acl())).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn many_watches_work_with_a_token_that_may_not_list() {
     let strict = serde_json::json!({"acl_enable_key_list_policy": true});
     many_watches(&Stock::start(ConsulSetup::default().acl().config(strict))).await;

@@ -4,7 +4,7 @@ use super::*;
 use kvdb_core::Options;
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn calls_watches_and_keep_alives_read_the_token_again_after_a_refusal() {
     let own = Consul::start(ConsulSetup::default().acl()).unwrap();
     let file = tempfile::NamedTempFile::new().unwrap();
@@ -46,7 +46,7 @@ async fn calls_watches_and_keep_alives_read_the_token_again_after_a_refusal() {
 }
 
 #[tokio::test]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn an_empty_or_missing_token_file_and_two_tokens_are_refused() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let empty = Options::new().set("acl_token_file", file.path().display());

@@ -58,7 +58,7 @@ impl OneName {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timing: ./test soak consul"]
+#[ignore = "needs: consul; run: soak-timing"]
 async fn one_name_uses_one_address_and_leaves_it_if_it_is_dead_or_silent() {
     let proxies = [proxy().0, proxy().0, proxy().0];
     let mut name = OneName::start(&proxies.each_ref().map(Proxy::port)).await;
@@ -75,7 +75,7 @@ async fn one_name_uses_one_address_and_leaves_it_if_it_is_dead_or_silent() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn an_address_that_a_name_gets_later_is_used() {
     let proxies = [proxy().0, proxy().0];
     let name = OneName::start(&proxies.each_ref().map(Proxy::port)).await;
@@ -89,7 +89,7 @@ async fn an_address_that_a_name_gets_later_is_used() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timing: ./test soak consul"]
+#[ignore = "needs: consul; run: soak-timing"]
 async fn a_slow_read_succeeds_with_one_name_and_with_several() {
     let gateways = [gateway::Gateway::start(), gateway::Gateway::start()];
     for gateway in &gateways {
@@ -109,7 +109,7 @@ async fn a_slow_read_succeeds_with_one_name_and_with_several() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timing: ./test soak consul"]
+#[ignore = "needs: consul; run: soak-timing"]
 async fn a_write_is_not_sent_to_an_agent_that_is_known_to_lack_a_leader() {
     let sick = gateway::Gateway::start();
     let (healthy, address) = proxy();
@@ -143,7 +143,7 @@ async fn a_write_is_not_sent_to_an_agent_that_is_known_to_lack_a_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timing: ./test soak consul"]
+#[ignore = "needs: consul; run: soak-timing"]
 async fn a_write_goes_to_one_agent_also_if_the_check_of_its_namespace_is_late() {
     let (sender, writes) = std::sync::mpsc::channel();
     let gateways = [4, 0].map(|seconds| {
@@ -255,19 +255,19 @@ mod deployments {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "run by ./test deployments"]
+    #[ignore = "needs: consul; run: soak-timing"]
     async fn a_sick_follower_is_left_without_a_leader() {
         a_sick_follower_is_left(Fault::Cut).await;
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "run by ./test deployments"]
+    #[ignore = "needs: consul; run: soak-timing"]
     async fn a_sick_follower_is_left_when_frozen() {
         a_sick_follower_is_left(Fault::Frozen).await;
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "run by ./test deployments"]
+    #[ignore = "needs: consul; run: soak-timing"]
     async fn a_sick_follower_is_left_when_dead() {
         a_sick_follower_is_left(Fault::Dead).await;
     }

@@ -95,7 +95,7 @@ async fn own_and_shared(setup: ConsulSetup, watch_wait: Duration, test: impl Asy
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timing: ./test soak consul"]
+#[ignore = "needs: consul; run: soak-timing"]
 async fn changes_of_a_directory_with_a_longer_name_cost_no_values() {
     own_and_shared(ConsulSetup::default(), LONG_WAIT, async |counted| {
         counted.fill("d/", 100, LARGE / 100).await;
@@ -106,7 +106,7 @@ async fn changes_of_a_directory_with_a_longer_name_cost_no_values() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timing: ./test soak consul"]
+#[ignore = "needs: consul; run: soak-timing"]
 async fn a_large_key_is_not_read_for_changes_of_other_keys() {
     own_and_shared(ConsulSetup::default(), LONG_WAIT, async |counted| {
         counted.writer.put("big", "v".repeat(LARGE)).await.unwrap();
@@ -118,7 +118,7 @@ async fn a_large_key_is_not_read_for_changes_of_other_keys() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timing: ./test soak consul"]
+#[ignore = "needs: consul; run: soak-timing"]
 async fn large_watches_notice_the_deletion_of_a_parent_and_a_restore() {
     // One after the other, because a fault blocks this thread.
     for is_shared in [false, true] {
@@ -151,7 +151,7 @@ async fn large_watches_notice_the_deletion_of_a_parent_and_a_restore() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timing: ./test soak consul"]
+#[ignore = "needs: consul; run: soak-timing"]
 async fn a_quiet_watch_asks_again_without_reading_its_values() {
     let counted = Counted::start(ConsulSetup::default(), WAIT).await;
     counted.writer.put("d/big", "v".repeat(LARGE)).await.unwrap();
@@ -177,7 +177,7 @@ mod deployments {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "run by ./test deployments"]
+    #[ignore = "needs: consul; run: soak-timing"]
     async fn a_quiet_directory_costs_neither_its_values_nor_its_names() {
         own_and_shared(ConsulSetup::default(), WAIT, async |counted| {
             counted.fill("d/", 3000, 10).await;
@@ -189,7 +189,7 @@ mod deployments {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "run by ./test deployments"]
+    #[ignore = "needs: consul; run: soak-timing"]
     async fn a_key_is_not_watched_by_names_that_are_larger_than_its_value() {
         let counted = Counted::start(ConsulSetup::default(), WAIT).await;
         counted.fill("big", 3000, 0).await;
@@ -199,7 +199,7 @@ mod deployments {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "run by ./test deployments"]
+    #[ignore = "needs: consul; run: soak-timing"]
     async fn a_token_that_may_only_list_its_directory_reads_no_values_of_it() {
         let setup = ConsulSetup::default().acl().config(serde_json::json!({"acl_enable_key_list_policy": true}));
         own_and_shared(setup, WAIT, async |counted| {
@@ -214,7 +214,7 @@ mod deployments {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "run by ./test deployments"]
+    #[ignore = "needs: consul; run: soak-timing"]
     async fn candidates_observers_and_workers_that_wait_read_no_values() {
         let counted = Counted::start(ConsulSetup::default(), WAIT).await;
         let kv = counted.stock.connect("watch_wait=1s&timeout=60s&lock_ttl=60s").await;
@@ -237,7 +237,7 @@ mod deployments {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "run by ./test deployments"]
+    #[ignore = "needs: consul; run: soak-timing"]
     async fn an_idle_watch_of_2_mb_reads_less_than_a_copy_in_five_minutes() {
         let counted = Counted::start(ConsulSetup::default().durable(), ConsulConfig::default().watch_wait).await;
         counted.fill("d/", 2000, 1000).await;

@@ -4,7 +4,7 @@
 use super::*;
 
 #[tokio::test]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn a_transaction_is_one_batch_and_deletions_come_last() {
     let store = open().await;
     let prefix = prefix();
@@ -23,7 +23,7 @@ async fn a_transaction_is_one_batch_and_deletions_come_last() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn changes_while_the_agent_is_gone_are_delivered_in_one_batch() {
     let (proxy, address) = proxy();
     let store = open_at(&[address], &ConsulConfig::default()).await;
@@ -51,7 +51,7 @@ async fn changes_while_the_agent_is_gone_are_delivered_in_one_batch() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timing: ./test soak consul"]
+#[ignore = "needs: consul; run: soak-timing"]
 async fn a_connection_that_died_unnoticed_is_given_up() {
     let gateway = gateway::Gateway::start();
     let store = gateway.open(&ConsulConfig { watch_wait: Duration::from_secs(1), ..ConsulConfig::default() }).await;
@@ -69,7 +69,7 @@ async fn a_connection_that_died_unnoticed_is_given_up() {
 }
 
 #[tokio::test]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn the_past_is_granted_only_if_nothing_has_changed_since() {
     let store = open().await;
     let prefix = prefix();
@@ -95,7 +95,7 @@ async fn the_past_is_granted_only_if_nothing_has_changed_since() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn after_the_index_went_back_the_current_state_is_delivered() {
     let own = Consul::start(ConsulSetup::default().durable().client_proxy()).unwrap();
     let server = own.member(0).unwrap();
@@ -127,7 +127,7 @@ async fn after_the_index_went_back_the_current_state_is_delivered() {
 
 /// Consul sends the whole directory for each change.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn a_directory_that_changes_all_the_time_is_read_a_few_times_a_second() {
     let config = ConsulConfig { watch_rate: 2_000, ..ConsulConfig::default() };
     let store = open_at(&server().endpoints(), &config).await;

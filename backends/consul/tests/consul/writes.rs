@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn a_put_replaces_or_clears_the_lease_and_keeps_the_incarnation() {
     let store = open().await;
     let key = Key::from(format!("{}k", prefix()));
@@ -27,7 +27,7 @@ async fn a_put_replaces_or_clears_the_lease_and_keeps_the_incarnation() {
 }
 
 #[tokio::test]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn a_write_succeeds_even_if_the_handle_remembers_an_older_state() {
     let (mine, theirs) = (open().await, open().await);
     let key = Key::from(format!("{}k", prefix()));
@@ -61,7 +61,7 @@ async fn a_write_succeeds_even_if_the_handle_remembers_an_older_state() {
 }
 
 #[tokio::test]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn a_guard_that_does_not_hold_is_a_conflict_whatever_is_believed() {
     let (mine, theirs) = (open().await, open().await);
     let key = Key::from(format!("{}k", prefix()));
@@ -91,7 +91,7 @@ async fn a_guard_that_does_not_hold_is_a_conflict_whatever_is_believed() {
 }
 
 #[tokio::test]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn a_deletion_has_an_index_and_its_marker_is_seen_by_nobody() {
     let store = open().await;
     let prefix = prefix();
@@ -114,7 +114,7 @@ async fn a_deletion_has_an_index_and_its_marker_is_seen_by_nobody() {
 }
 
 #[tokio::test]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn batches_up_to_the_limits_go_through_in_one_step() {
     let store = open().await;
     let prefix = prefix();
@@ -150,7 +150,7 @@ async fn batches_up_to_the_limits_go_through_in_one_step() {
 }
 
 #[tokio::test]
-#[ignore = "needs Consul: ./test consul"]
+#[ignore = "needs: consul; run: gate"]
 async fn what_is_too_large_once_encoded_is_not_sent() {
     let (proxy, address) = proxy();
     let store = open_at(&[address], &ConsulConfig::default()).await;

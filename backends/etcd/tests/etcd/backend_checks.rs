@@ -7,7 +7,7 @@ use kvdb_test_helpers::checks;
 use crate::single_node::{open, start};
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn what_every_store_keeps_holds() {
     let clusters = Mutex::new(Vec::new());
     checks::without_much_room(&async || {

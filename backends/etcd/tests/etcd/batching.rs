@@ -6,7 +6,7 @@ use kvdb_servers::{Etcd, EtcdSetup, ROOT};
 use kvdb_test_helpers::batching::{self, open};
 
 #[tokio::test]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn concurrent_calls_share_requests() {
     // After a late reply the handle checks the member with a read that has no token. This server refuses it, so it is not counted.
     let etcd = Etcd::start(EtcdSetup::default().auth()).unwrap();
@@ -21,7 +21,7 @@ async fn concurrent_calls_share_requests() {
 }
 
 #[tokio::test]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn each_call_keeps_its_result() {
     let etcd = Etcd::start(EtcdSetup::default().auth()).unwrap();
     let grant = "role grant-permission ann --prefix=true readwrite app/mine/";

@@ -28,7 +28,7 @@ async fn refuses(etcd: &Etcd, options: Options, kind: ErrorKind, says: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn a_server_is_accepted_by_its_authority_and_its_name() {
     let etcd = start(EtcdSetup::default().tls(Tls::Server));
     let foreign = text(etcd.certs().unwrap().foreign_ca());
@@ -48,7 +48,7 @@ async fn a_server_is_accepted_by_its_authority_and_its_name() {
 const ENDPOINT: &str = "KVDB_TEST_ENDPOINT";
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn without_a_ca_file_the_systems_authorities_are_trusted() {
     if let Ok(endpoint) = std::env::var(ENDPOINT) {
         open(&[endpoint], Options::new()).await.unwrap().put("a", "1").await.unwrap();
@@ -70,7 +70,7 @@ async fn without_a_ca_file_the_systems_authorities_are_trusted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn an_endpoint_without_scheme_is_tls_once_an_authority_is_named() {
     let etcd = start(EtcdSetup::default().tls(Tls::Server));
     let bare = etcd.endpoints()[0].replace("https://", "");
@@ -78,14 +78,14 @@ async fn an_endpoint_without_scheme_is_tls_once_an_authority_is_named() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn a_server_whose_certificate_has_expired_is_refused() {
     let etcd = start(EtcdSetup::default().tls(Tls::Server).expired_server());
     refuses(&etcd, trusting(&etcd), ErrorKind::Unauthenticated, "has expired: renew it").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn a_server_that_wants_a_certificate_gets_a_good_one_or_explains_what_is_wrong() {
     let etcd = start(EtcdSetup::default().tls(Tls::Mutual));
     let certs = etcd.certs().unwrap();
@@ -98,7 +98,7 @@ async fn a_server_that_wants_a_certificate_gets_a_good_one_or_explains_what_is_w
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn renewed_files_are_used_by_the_next_connection() {
     let etcd = start(EtcdSetup::default().tls(Tls::Mutual));
     let (certs, directory) = (etcd.certs().unwrap(), tempfile::tempdir().unwrap());
@@ -120,7 +120,7 @@ async fn renewed_files_are_used_by_the_next_connection() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn a_certificate_names_a_user_where_there_are_users() {
     let etcd = start(EtcdSetup::default().tls(Tls::Mutual).auth());
     let files = etcd.certs().unwrap().client_files();
@@ -128,7 +128,7 @@ async fn a_certificate_names_a_user_where_there_are_users() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn the_servers_version_is_reported() {
     let etcd = start(EtcdSetup::default().tls(Tls::Server));
     let version = (FACTORY.version)(etcd.endpoints()[0].clone(), trusting(&etcd)).await.unwrap();

@@ -79,7 +79,7 @@ fn a_wrong_variable_is_named_without_its_value() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn the_variables_open_a_server_with_users_and_mutual_tls() {
     let etcd = start(EtcdSetup::default().tls(Tls::Mutual).auth());
     let (authority, client) = (text(etcd.certs().unwrap().ca()), etcd.certs().unwrap().client_files());

@@ -16,7 +16,7 @@ async fn commit(store: &dyn Backend, ops: Vec<Op>) -> kvdb_core::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn a_full_database_is_reported_with_the_way_out() {
     let etcd = start(EtcdSetup::default().extra_args(["--quota-backend-bytes=1048576"]));
     let store = backend(&etcd.endpoints(), Options::new()).await.unwrap();
@@ -34,7 +34,7 @@ async fn a_full_database_is_reported_with_the_way_out() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn what_is_too_much_for_one_request_is_too_large() {
     let etcd = start(EtcdSetup::default().extra_args(["--max-request-bytes=10000", "--max-txn-ops=4"]));
     let store = backend(&etcd.endpoints(), Options::new()).await.unwrap();
@@ -52,7 +52,7 @@ async fn what_is_too_much_for_one_request_is_too_large() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn a_lease_that_is_gone_is_not_found() {
     let etcd = start(EtcdSetup::default());
     let store = backend(&etcd.endpoints(), Options::new()).await.unwrap();
@@ -63,7 +63,7 @@ async fn a_lease_that_is_gone_is_not_found() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn a_user_without_the_right_is_refused() {
     let etcd = start(EtcdSetup::default().auth());
     for args in [&["user", "add", "me:mypassword"][..], &["role", "add", "none"], &["user", "grant-role", "me", "none"]]

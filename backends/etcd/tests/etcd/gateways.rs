@@ -71,7 +71,7 @@ async fn a_reply_of_a_gateway_is_an_outage_whatever_its_status() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn a_watch_outlives_the_errors_of_a_gateway() {
     let (etcd, (gateway, calls)) = (start(EtcdSetup::default()), gateway(502, None).await);
     let kv = open(&[gateway, etcd.endpoints().remove(0)], Options::new()).await.unwrap();
@@ -85,7 +85,7 @@ async fn a_watch_outlives_the_errors_of_a_gateway() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn a_handle_leaves_an_endpoint_that_refuses_also_if_the_next_call_comes_late() {
     let etcd = start(EtcdSetup::default());
     for (status, grpc) in [(502, None), (200, Some((14, "etcdserver: no leader")))] {
@@ -104,7 +104,7 @@ async fn a_handle_leaves_an_endpoint_that_refuses_also_if_the_next_call_comes_la
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn a_handle_leaves_a_learner_of_etcd_3_6() {
     let etcd = start(EtcdSetup::default());
     let (learner, calls) = gateway(200, Some((9, "etcdserver: rpc not supported for learner"))).await;

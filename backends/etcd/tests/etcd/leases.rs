@@ -9,7 +9,7 @@ use crate::single_node::{open, start};
 use kvdb_test_helpers::checks::{batch, commit, feed, gone, kind, put, put_leased, revision, write};
 
 #[tokio::test]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn a_grant_is_rounded_up_to_whole_seconds() {
     let cluster = start();
     let store = open(&cluster).await;
@@ -25,7 +25,7 @@ async fn a_grant_is_rounded_up_to_whole_seconds() {
 }
 
 #[tokio::test]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn the_servers_minimum_is_taken_from_its_first_clamp() {
     let timing = EtcdSetup::default().timing(Duration::from_millis(50), Duration::from_millis(1500));
     let cluster = Etcd::start(timing).expect("a node");
@@ -39,7 +39,7 @@ async fn the_servers_minimum_is_taken_from_its_first_clamp() {
 }
 
 #[tokio::test]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn a_lease_lives_by_keep_alive_and_takes_its_keys_along() {
     let cluster = start();
     let store = open(&cluster).await;
@@ -68,7 +68,7 @@ async fn a_lease_lives_by_keep_alive_and_takes_its_keys_along() {
 }
 
 #[tokio::test]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn a_lease_that_nobody_keeps_alive_ends() {
     let cluster = start();
     let store = open(&cluster).await;

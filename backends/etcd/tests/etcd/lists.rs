@@ -28,7 +28,7 @@ fn bytes(page: &Page) -> usize {
 }
 
 #[tokio::test]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn all_pages_show_the_first_ones_revision() {
     let cluster = start();
     let store = open(&cluster).await;
@@ -54,7 +54,7 @@ async fn all_pages_show_the_first_ones_revision() {
 }
 
 #[tokio::test]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn pages_that_nobody_reads_yet_delay_no_other_call() {
     let cluster = start();
     let store = open(&cluster).await;
@@ -79,7 +79,7 @@ async fn pages_that_nobody_reads_yet_delay_no_other_call() {
 }
 
 #[tokio::test]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn a_listing_whose_history_goes_ends_as_compacted() {
     let cluster = start();
     let store = open(&cluster).await;
@@ -102,7 +102,7 @@ async fn a_listing_whose_history_goes_ends_as_compacted() {
 }
 
 #[tokio::test]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn limits_counts_and_order_are_kept_over_pages() {
     let (cluster, store) = counted().await;
     let names = small(&store, 700).await;
@@ -143,7 +143,7 @@ async fn limits_counts_and_order_are_kept_over_pages() {
 }
 
 #[tokio::test]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn large_values_behind_small_ones_make_no_page_fail() {
     let cluster = start();
     let store = open(&cluster).await;
@@ -167,7 +167,7 @@ async fn large_values_behind_small_ones_make_no_page_fail() {
 }
 
 #[tokio::test]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn the_next_page_is_asked_for_while_this_one_is_looked_at() {
     let (cluster, store) = counted().await;
     small(&store, 1000).await;

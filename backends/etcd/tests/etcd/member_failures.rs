@@ -43,7 +43,7 @@ async fn handle_at(member: &Member, etcd: &Etcd, options: Options) -> Handle {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn with_one_of_three_dead_no_put_fails() {
     let etcd = three();
     follower(&etcd).kill().unwrap();
@@ -95,7 +95,7 @@ async fn under_load(store: &Arc<dyn Backend>, end: impl FnOnce() + Send + 'stati
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn when_its_member_dies_only_calls_that_were_sent_fail_and_as_ambiguous() {
     let etcd = three();
     let member = follower(&etcd);
@@ -109,7 +109,7 @@ async fn when_its_member_dies_only_calls_that_were_sent_fail_and_as_ambiguous() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timing: ./test soak etcd"]
+#[ignore = "needs: etcd; run: soak-timing"]
 async fn when_its_member_is_shut_down_no_call_is_ambiguous() {
     let etcd = three();
     let member = follower(&etcd);
@@ -127,7 +127,7 @@ async fn when_its_member_is_shut_down_no_call_is_ambiguous() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn a_member_that_came_back_serves_again() {
     let etcd = start(EtcdSetup::default());
     let member = etcd.member(0).unwrap();
@@ -141,7 +141,7 @@ async fn a_member_that_came_back_serves_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timing: ./test soak etcd"]
+#[ignore = "needs: etcd; run: soak-timing"]
 async fn a_stopped_member_costs_each_caller_one_deadline_at_most() {
     let etcd = three();
     let member = follower(&etcd);
@@ -170,7 +170,7 @@ async fn a_stopped_member_costs_each_caller_one_deadline_at_most() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timing: ./test soak etcd"]
+#[ignore = "needs: etcd; run: soak-timing"]
 async fn a_read_at_a_stopped_member_is_served_by_another_one() {
     let etcd = start(nodes(3).extra_args(["--grpc-keepalive-min-time=100ms"]));
     let member = follower(&etcd);
@@ -182,7 +182,7 @@ async fn a_read_at_a_stopped_member_is_served_by_another_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timing: ./test soak etcd"]
+#[ignore = "needs: etcd; run: soak-timing"]
 async fn a_single_stopped_server_is_not_connected_to() {
     let etcd = start(EtcdSetup::default());
     etcd.member(0).unwrap().pause().unwrap();
@@ -195,7 +195,7 @@ async fn a_single_stopped_server_is_not_connected_to() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timing: ./test soak etcd"]
+#[ignore = "needs: etcd; run: soak-timing"]
 async fn a_member_without_leader_is_left_for_one_that_has_one() {
     let etcd = start(EtcdSetup::default().nodes(3).peer_proxy());
     let alone = (etcd.leader().unwrap() + 1) % 3;
@@ -211,7 +211,7 @@ async fn a_member_without_leader_is_left_for_one_that_has_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timing: ./test soak etcd"]
+#[ignore = "needs: etcd; run: soak-timing"]
 async fn a_quiet_watch_keeps_its_connection() {
     // The server counts pings that come too often. It allows two, and then closes the connection.
     const PROBES: u64 = 5;
@@ -237,7 +237,7 @@ async fn a_quiet_watch_keeps_its_connection() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timing: ./test soak etcd"]
+#[ignore = "needs: etcd; run: soak-timing"]
 async fn a_stalled_connection_is_noticed_by_its_silence() {
     let etcd = start(EtcdSetup::default().client_proxy().extra_args(["--grpc-keepalive-min-time=100ms"]));
     let member = etcd.member(0).unwrap();

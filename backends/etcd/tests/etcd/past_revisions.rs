@@ -13,7 +13,7 @@ fn scan_at(revision: Revision) -> Scan {
 }
 
 #[tokio::test]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn refusals_of_the_past_report_their_numbers() {
     let cluster = start();
     let store = open(&cluster).await;

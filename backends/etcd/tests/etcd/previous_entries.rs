@@ -37,7 +37,7 @@ async fn relay(mut client: TcpStream, member: String, is_changed: Arc<AtomicBool
 }
 
 #[tokio::test]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn previous_entries_that_etcd_leaves_out_are_read_unless_they_are_compacted() {
     let etcd = Etcd::start(EtcdSetup::default()).unwrap();
     let mut client = etcd_client::Client::connect(etcd.endpoints(), None).await.unwrap();

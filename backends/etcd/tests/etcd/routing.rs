@@ -12,7 +12,7 @@ use kvdb_servers::{EtcdSetup, Tls};
 use crate::helpers::{LIMIT, backend, nodes, open, put, refused, start};
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn connect_waits_for_a_server_only_if_it_is_asked_to() {
     let connect = async |endpoint: &str, wait: Option<Duration>| {
         let options = wait.into_iter().fold(Options::new(), Options::connect_wait);
@@ -43,7 +43,7 @@ fn closing() -> (String, Arc<AtomicU64>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timing: ./test soak etcd"]
+#[ignore = "needs: etcd; run: soak-timing"]
 async fn a_dead_endpoint_costs_an_attempt_and_not_each_call() {
     const DEAD_FIRST: u64 = 4;
     const CALLS: u64 = 100;
@@ -86,7 +86,7 @@ async fn many_callers_share_one_attempt_to_connect() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn calls_go_to_other_endpoints_from_the_moment_they_are_set() {
     let etcd = start(nodes(2));
     let (first, second) = (etcd.member(0).unwrap(), etcd.member(1).unwrap());
@@ -112,7 +112,7 @@ async fn calls_go_to_other_endpoints_from_the_moment_they_are_set() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timing: ./test soak etcd"]
+#[ignore = "needs: etcd; run: soak-timing"]
 async fn a_call_under_way_ends_where_it_is_when_endpoints_are_set() {
     let etcd = start(nodes(3).client_proxy());
     let leader = etcd.leader().unwrap();
@@ -140,7 +140,7 @@ async fn a_call_under_way_ends_where_it_is_when_endpoints_are_set() {
 
 /// Proxies often allow 100 calls at the same time on a connection, and a watch is a call that stays open.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn watches_leave_room_for_calls_however_many_there_are() {
     let etcd = start(EtcdSetup::default().extra_args(["--max-concurrent-streams=100"]));
     let kv = open(&etcd.endpoints(), Options::new()).await.unwrap();
@@ -155,7 +155,7 @@ async fn watches_leave_room_for_calls_however_many_there_are() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn the_wrong_scheme_names_the_right_one() {
     let plain = start(EtcdSetup::default());
     let as_tls = plain.endpoints()[0].replace("http://", "https://");

@@ -28,7 +28,7 @@ fn with_ann(permission: &str) -> (Etcd, Options) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn a_reader_of_part_of_the_domain_is_ready_and_writes_nothing() {
     let (etcd, ann) = with_ann("read");
     let before = etcdctl(&etcd, "get --prefix app -w json");
@@ -50,7 +50,7 @@ async fn a_reader_of_part_of_the_domain_is_ready_and_writes_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn prepare_needs_only_the_rights_of_the_commit() {
     let (etcd, ann) = with_ann("readwrite");
     let kv = open(&etcd.endpoints(), ann).await.unwrap();
@@ -67,7 +67,7 @@ mod deployments {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "flood, run by ./test deployments"]
+    #[ignore = "needs: etcd; run: soak-floods"]
     async fn a_burst_beside_many_locks_and_watches_leaves_the_neighbour_served() {
         let etcd = start(EtcdSetup::default().default_timing().client_proxy());
         let mut neighbour = etcd_client::Client::connect(etcd.endpoints(), None).await.unwrap();
@@ -94,7 +94,7 @@ mod deployments {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "flood, run by ./test deployments"]
+    #[ignore = "needs: etcd; run: soak-floods"]
     async fn keep_alives_do_not_wait_behind_a_burst_on_a_slow_link() {
         let etcd = start(EtcdSetup::default().default_timing().client_proxy());
         let kv = open(&etcd.endpoints(), Options::new().timeout(LIMIT)).await.unwrap();

@@ -7,7 +7,7 @@ use crate::helpers::long_timeouts::backend;
 use crate::helpers::{LIMIT, refused, start};
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn the_limits_follow_the_options_and_a_raised_server_takes_them() {
     let etcd = start(EtcdSetup::default().extra_args(["--max-request-bytes=5242880", "--max-txn-ops=1024"]));
     let options = Options::new().set("max_request_bytes", 5 << 20).set("max_txn_ops", 1024);

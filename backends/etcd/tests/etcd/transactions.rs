@@ -52,7 +52,7 @@ fn table<T: Ord>(found: &T, wanted: &T) -> [bool; 4] {
 }
 
 #[tokio::test]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn compares_mean_what_the_contract_says() {
     let cluster = start();
     let store = open(&cluster).await;
@@ -94,7 +94,7 @@ async fn compares_mean_what_the_contract_says() {
 }
 
 #[tokio::test]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn a_compare_of_a_range_is_about_each_of_its_keys() {
     let cluster = start();
     let store = open(&cluster).await;
@@ -126,7 +126,7 @@ async fn a_compare_of_a_range_is_about_each_of_its_keys() {
 }
 
 #[tokio::test]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn a_branch_runs_in_order_and_returns_results_in_order() {
     let (cluster, store) = counted().await;
     let before = write(&store, vec![put("a", "1"), put("d/x", ""), put("d/y", "")]).await;
@@ -190,7 +190,7 @@ async fn a_branch_runs_in_order_and_returns_results_in_order() {
 }
 
 #[tokio::test]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn a_put_can_keep_the_value_or_the_lease() {
     let cluster = start();
     let store = open(&cluster).await;
@@ -217,7 +217,7 @@ async fn a_put_can_keep_the_value_or_the_lease() {
 }
 
 #[tokio::test]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn transactions_hold_transactions() {
     let cluster = start();
     let store = open(&cluster).await;
@@ -246,7 +246,7 @@ async fn transactions_hold_transactions() {
 }
 
 #[tokio::test]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn transactions_that_no_server_takes_are_refused_before_it_is_asked() {
     let cluster = start();
     let store = open(&cluster).await;

@@ -28,7 +28,7 @@ fn authentications(etcd: &Etcd) -> f64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn connecting_checks_the_user_and_the_password() {
     let etcd = start(EtcdSetup::default().auth());
     open(&etcd.endpoints(), root()).await.unwrap().put("a", "1").await.unwrap();
@@ -44,7 +44,7 @@ async fn connecting_checks_the_user_and_the_password() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn a_user_works_while_authentication_is_switched_on_and_off() {
     let etcd = start(EtcdSetup::default());
     let (writer, watcher) =
@@ -58,7 +58,7 @@ async fn a_user_works_while_authentication_is_switched_on_and_off() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn the_password_file_is_read_again_after_a_refusal() {
     let (etcd, file) = (start(EtcdSetup::default().auth()), tempfile::NamedTempFile::new().unwrap());
     ctl(&etcd, "user add me:first");
@@ -79,7 +79,7 @@ async fn the_password_file_is_read_again_after_a_refusal() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn streams_renew_a_token_from_before_users_were_changed() {
     let (etcd, _keys) = with_jwt();
     let (kv, store) =
@@ -95,7 +95,7 @@ async fn streams_renew_a_token_from_before_users_were_changed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timing: ./test soak etcd"]
+#[ignore = "needs: etcd; run: soak-timing"]
 async fn with_a_user_a_dead_cluster_is_unavailable_when_the_time_is_over() {
     let port = kvdb_servers::ports::free(1).unwrap()[0];
     let endpoints = [format!("127.0.0.1:{port}")];
@@ -110,7 +110,7 @@ async fn with_a_user_a_dead_cluster_is_unavailable_when_the_time_is_over() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timing: ./test soak etcd"]
+#[ignore = "needs: etcd; run: soak-timing"]
 async fn a_token_that_ran_out_is_renewed_once_for_all_and_watches_live_on() {
     let etcd = start(EtcdSetup::default().auth().token_ttl(Duration::from_secs(1)));
     let kv = open(&etcd.endpoints(), root()).await.unwrap();
@@ -137,7 +137,7 @@ async fn a_token_that_ran_out_is_renewed_once_for_all_and_watches_live_on() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timing: ./test soak etcd"]
+#[ignore = "needs: etcd; run: soak-timing"]
 async fn a_token_that_ran_out_is_renewed_with_tls_too() {
     let etcd = start(EtcdSetup::default().auth().tls(Tls::Server).token_ttl(Duration::from_secs(1)));
     let kv = open(&etcd.endpoints(), root().set("ca_file", text(etcd.certs().unwrap().ca()))).await.unwrap();
@@ -148,7 +148,7 @@ async fn a_token_that_ran_out_is_renewed_with_tls_too() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn a_token_from_before_users_were_changed_is_renewed() {
     let (etcd, _keys) = with_jwt();
     let kv = open(&etcd.endpoints(), root()).await.unwrap();
@@ -161,7 +161,7 @@ async fn a_token_from_before_users_were_changed_is_renewed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn no_password_is_shown() {
     let etcd = start(EtcdSetup::default().auth());
     let kv = open(&etcd.endpoints(), root()).await.unwrap();

@@ -41,7 +41,7 @@ fn watchers(cluster: &Etcd) -> f64 {
 }
 
 #[tokio::test]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn a_long_history_comes_in_pieces_and_revisions_stay_whole() {
     let cluster = start();
     let store = open(&cluster).await;
@@ -74,7 +74,7 @@ async fn a_long_history_comes_in_pieces_and_revisions_stay_whole() {
 }
 
 #[tokio::test]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn a_reader_that_stops_misses_nothing() {
     let cluster = start();
     let store = open(&cluster).await;
@@ -89,7 +89,7 @@ async fn a_reader_that_stops_misses_nothing() {
 }
 
 #[tokio::test]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn a_feed_from_the_past_reports_when_it_has_caught_up() {
     let cluster = start();
     let store = open(&cluster).await;
@@ -122,7 +122,7 @@ async fn a_feed_from_the_past_reports_when_it_has_caught_up() {
 }
 
 #[tokio::test]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn the_position_of_a_quiet_range_moves_with_the_store() {
     let cluster = start();
     let (store, patient) = (open_with(&cluster, asking_every(200)).await, open(&cluster).await);
@@ -151,7 +151,7 @@ async fn the_position_of_a_quiet_range_moves_with_the_store() {
 }
 
 #[tokio::test]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn history_that_is_gone_is_reported_when_it_is_asked_for() {
     let cluster = start();
     let store = open(&cluster).await;
@@ -176,7 +176,7 @@ async fn history_that_is_gone_is_reported_when_it_is_asked_for() {
 }
 
 #[tokio::test]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn a_range_in_which_no_key_can_lie_is_quiet_for_ever() {
     let cluster = start();
     let store = open(&cluster).await;
@@ -197,7 +197,7 @@ async fn a_range_in_which_no_key_can_lie_is_quiet_for_ever() {
 }
 
 #[tokio::test]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn dropping_a_feed_ends_the_servers_watch() {
     let cluster = start();
     let store = open(&cluster).await;
@@ -211,7 +211,7 @@ async fn dropping_a_feed_ends_the_servers_watch() {
 }
 
 #[tokio::test]
-#[ignore = "timing: ./test soak etcd"]
+#[ignore = "needs: etcd; run: soak-timing"]
 async fn a_server_that_falls_silent_ends_the_feed() {
     let cluster = start();
     let store = open_with(&cluster, asking_every(200)).await;
@@ -230,7 +230,7 @@ async fn a_server_that_falls_silent_ends_the_feed() {
 }
 
 #[tokio::test]
-#[ignore = "timing: ./test soak etcd"]
+#[ignore = "needs: etcd; run: soak-timing"]
 async fn a_feed_that_nobody_read_for_long_is_not_taken_for_silent() {
     let cluster = start();
     let store = open_with(&cluster, asking_every(20)).await;
@@ -241,7 +241,7 @@ async fn a_feed_that_nobody_read_for_long_is_not_taken_for_silent() {
 }
 
 #[tokio::test]
-#[ignore = "timing: ./test soak etcd"]
+#[ignore = "needs: etcd; run: soak-timing"]
 async fn a_member_that_lags_reports_nothing_from_before_the_watch() {
     // A leader that is paused for a while is not replaced.
     let timing = EtcdSetup::default().timing(Duration::from_millis(100), Duration::from_secs(3));
@@ -267,7 +267,7 @@ async fn a_member_that_lags_reports_nothing_from_before_the_watch() {
 }
 
 #[tokio::test]
-#[ignore = "timing: ./test soak etcd"]
+#[ignore = "needs: etcd; run: soak-timing"]
 async fn a_watch_outlives_its_token_and_a_forbidden_one_is_refused() {
     let cluster = Etcd::start(EtcdSetup::default().auth().token_ttl(Duration::from_secs(1))).expect("a node");
     for arguments in [

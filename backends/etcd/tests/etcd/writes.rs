@@ -26,7 +26,7 @@ fn entry_of(outcome: Outcome) -> (Entry, Option<Entry>) {
 }
 
 #[tokio::test]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn every_verb_is_one_round_trip() {
     let (cluster, store) = counted().await;
     let first = write(&store, vec![put("a", "1"), put("b", "1")]).await;
@@ -53,7 +53,7 @@ async fn every_verb_is_one_round_trip() {
 }
 
 #[tokio::test]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn a_put_returns_the_entry_as_it_left_it() {
     let cluster = start();
     let store = open(&cluster).await;
@@ -93,7 +93,7 @@ async fn a_put_returns_the_entry_as_it_left_it() {
 }
 
 #[tokio::test]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn keys_are_any_bytes_and_lists_cover_them() {
     let cluster = start();
     let store = open(&cluster).await;
@@ -130,7 +130,7 @@ async fn keys_are_any_bytes_and_lists_cover_them() {
 }
 
 #[tokio::test]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn a_guard_holds_for_exactly_its_write() {
     let cluster = start();
     let store = open(&cluster).await;
@@ -144,7 +144,7 @@ async fn a_guard_holds_for_exactly_its_write() {
 }
 
 #[tokio::test]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn a_lease_that_is_not_there_writes_nothing() {
     let cluster = start();
     let store = open(&cluster).await;
@@ -158,7 +158,7 @@ async fn a_lease_that_is_not_there_writes_nothing() {
 }
 
 #[tokio::test]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn limits_are_what_the_server_takes() {
     let cluster = start();
     let store = open(&cluster).await;
@@ -192,7 +192,7 @@ async fn limits_are_what_the_server_takes() {
 }
 
 #[tokio::test]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn replies_may_be_larger_than_requests() {
     let cluster = start();
     let store = open(&cluster).await;
@@ -210,7 +210,7 @@ async fn replies_may_be_larger_than_requests() {
 }
 
 #[tokio::test]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn a_server_with_less_room_refuses_as_too_large() {
     let setup = EtcdSetup::default().extra_args(["--max-request-bytes", "10000", "--max-txn-ops", "4"]);
     let cluster = Etcd::start(setup).expect("a node");

@@ -35,7 +35,7 @@ async fn write_until_the_end(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn a_killed_server_loses_no_acknowledged_write_and_shows_no_lost_one() {
     let server = Arc::new(Postgres::start(PostgresSetup::default().fsync()).unwrap());
     let config = owner();
@@ -69,7 +69,7 @@ async fn a_killed_server_loses_no_acknowledged_write_and_shows_no_lost_one() {
 
 /// Each time, the old primary becomes the replica of the new one. With synchronous replication nothing is lost.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timing: ./test soak postgres"]
+#[ignore = "needs: postgres; run: soak-timing"]
 async fn over_several_failovers_revisions_rise_and_a_watch_misses_nothing() {
     let setup = PostgresSetup::default().nodes(2).config("synchronous_standby_names = '*'");
     let (servers, config) = (Arc::new(Postgres::start(setup).unwrap()), owner());
@@ -127,7 +127,7 @@ async fn over_several_failovers_revisions_rise_and_a_watch_misses_nothing() {
 
 /// The old primary hangs. It was not stopped, so it accepts writes again when it continues.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timing: ./test soak postgres"]
+#[ignore = "needs: postgres; run: soak-timing"]
 async fn a_replaced_server_that_comes_back_is_left_for_good() {
     let servers = Postgres::start(PostgresSetup::default().nodes(2)).unwrap();
     let config = PostgresConfig { connections: 1, ..impatient_owner() };
@@ -160,7 +160,7 @@ async fn a_replaced_server_that_comes_back_is_left_for_good() {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn a_write_without_a_reply_is_ambiguous_and_a_read_is_not() {
     let proxy = Proxy::start(server().member(0).unwrap().port()).unwrap();
     let endpoints = [format!("127.0.0.1:{}", proxy.port())];
@@ -185,7 +185,7 @@ async fn a_write_without_a_reply_is_ambiguous_and_a_read_is_not() {
 
 /// The server is away without a word, and can be reached on another way.
 #[tokio::test]
-#[ignore = "timing: ./test soak postgres"]
+#[ignore = "needs: postgres; run: soak-timing"]
 async fn writes_go_on_while_others_still_wait_for_a_connection_that_is_dead() {
     let port = server().member(0).unwrap().port();
     let proxies = [Proxy::start(port).unwrap(), Proxy::start(port).unwrap()];
@@ -214,7 +214,7 @@ async fn writes_go_on_while_others_still_wait_for_a_connection_that_is_dead() {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn a_write_whose_client_died_before_it_was_published_is_seen() {
     let config = owner();
     let store = open(server(), &config).await;

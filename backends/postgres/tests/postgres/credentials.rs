@@ -6,7 +6,7 @@ use super::shared_server::{handle, sql};
 use super::*;
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn the_password_file_is_read_again_after_a_refusal() {
     let server = Postgres::start(PostgresSetup::default().auth()).unwrap();
     let config = PostgresConfig { username: Some("app".to_owned()), ..owner() };

@@ -17,7 +17,7 @@ async fn sessions(app: &tokio_postgres::Client, condition: &str) -> i64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "run by ./test deployments"]
+#[ignore = "needs: postgres; run: soak-timing"]
 async fn without_the_synchronous_replica_sessions_are_bounded_and_leases_live() {
     let servers = Postgres::start(PostgresSetup::default().nodes(2).config("synchronous_standby_names = '*'")).unwrap();
     let (config, app) = (owner(), neighbour(&servers.endpoints()[0]).await);
@@ -49,25 +49,25 @@ async fn without_the_synchronous_replica_sessions_are_bounded_and_leases_live() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "run by ./test deployments"]
+#[ignore = "needs: postgres; run: soak-timing"]
 async fn sessions_are_bounded_after_set_role() {
     hidden_sessions::sessions_are_bounded(hidden_sessions::WAYS[0], OUTAGE).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "run by ./test deployments"]
+#[ignore = "needs: postgres; run: soak-timing"]
 async fn sessions_are_bounded_without_track_activities() {
     hidden_sessions::sessions_are_bounded(hidden_sessions::WAYS[1], OUTAGE).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "run by ./test deployments"]
+#[ignore = "needs: postgres; run: soak-timing"]
 async fn sessions_are_bounded_without_pg_stat_activity() {
     hidden_sessions::sessions_are_bounded(hidden_sessions::WAYS[2], OUTAGE).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "run by ./test deployments"]
+#[ignore = "needs: postgres; run: soak-timing"]
 async fn abandoned_sessions_count_while_a_table_is_locked() {
     let config = PostgresConfig { connections: 2, application_name: "locked_out".to_owned(), ..owner() };
     let (store, endpoint) = (open(server(), &config).await, &server().endpoints()[0]);
@@ -86,7 +86,7 @@ async fn abandoned_sessions_count_while_a_table_is_locked() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "run by ./test deployments"]
+#[ignore = "needs: postgres, pgbouncer; run: soak-timing"]
 async fn a_client_that_stops_during_a_large_reply_does_not_block_writers_for_ever() {
     let pooler = server().pgbouncer().unwrap();
     let app = neighbour(&server().endpoints()[0]).await;
@@ -121,7 +121,7 @@ async fn a_client_that_stops_during_a_large_reply_does_not_block_writers_for_eve
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "run by ./test deployments"]
+#[ignore = "needs: postgres; run: soak-timing"]
 async fn upkeep_and_vacuum_do_not_hold_up_a_replica() {
     let (servers, config) = (Postgres::start(PostgresSetup::default().nodes(2)).unwrap(), owner());
     let run = |text: &str| sql(&servers, &config, text);
@@ -161,7 +161,7 @@ async fn upkeep_and_vacuum_do_not_hold_up_a_replica() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "flood, run by ./test deployments"]
+#[ignore = "needs: postgres; run: soak-floods"]
 async fn thousands_of_calls_share_four_sessions() {
     let server = Postgres::start(PostgresSetup::default()).unwrap();
     let (store, app) = (open(&server, &owner()).await, neighbour(&server.endpoints()[0]).await);
@@ -175,7 +175,7 @@ async fn thousands_of_calls_share_four_sessions() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "run by ./test deployments"]
+#[ignore = "needs: postgres, pgbouncer; run: soak-timing"]
 async fn a_watch_behind_a_pooler_outlasts_a_restart() {
     let (server, config) = (Postgres::start(PostgresSetup::default()).unwrap(), owner());
     let pooler = server.pgbouncer().unwrap();
@@ -191,7 +191,7 @@ async fn a_watch_behind_a_pooler_outlasts_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "run by ./test deployments"]
+#[ignore = "needs: postgres; run: soak-timing"]
 async fn nothing_stays_blocked_after_a_failover_to_a_lagging_replica() {
     use kvdb_core::recipes::Queue;
     use kvdb_core::{ErrorKind, Event, OnGap};

@@ -21,7 +21,7 @@ fn ports(servers: &Cluster, order: &[usize]) -> Vec<u16> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timing: ./test soak postgres"]
+#[ignore = "needs: postgres; run: soak-timing"]
 async fn the_primary_is_found_behind_a_standby_and_a_frozen_server() {
     let servers = Postgres::start(PostgresSetup::default().nodes(3).tls(Tls::Server)).unwrap();
     servers.member(2).unwrap().pause().unwrap();
@@ -32,7 +32,7 @@ async fn the_primary_is_found_behind_a_standby_and_a_frozen_server() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn the_refusal_of_the_primary_is_reported_and_not_that_of_a_standby() {
     let servers = Postgres::start(PostgresSetup::default().nodes(2)).unwrap();
     let error = refused(&one_name(&ports(&servers, &[0, 1])), &PostgresConfig { create: false, ..owner() }).await;
@@ -40,7 +40,7 @@ async fn the_refusal_of_the_primary_is_reported_and_not_that_of_a_standby() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timing: ./test soak postgres"]
+#[ignore = "needs: postgres; run: soak-timing"]
 async fn a_lock_and_a_watch_move_from_a_frozen_primary_to_the_new_one() {
     let servers = Postgres::start(PostgresSetup::default().nodes(2).config("synchronous_standby_names = '*'")).unwrap();
     let store = PostgresBackend::open(&one_name(&ports(&servers, &[0, 1])), &impatient_owner()).await.unwrap();
@@ -57,7 +57,7 @@ async fn a_lock_and_a_watch_move_from_a_frozen_primary_to_the_new_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timing: ./test soak postgres"]
+#[ignore = "needs: postgres; run: soak-timing"]
 async fn connections_stay_open_when_the_name_gets_another_address_of_the_server() {
     let proxies = [(); 2].map(|()| Proxy::start(server().member(0).unwrap().port()).unwrap());
     let store = PostgresBackend::open(&one_name(&[proxies[0].port()]), &owner()).await.unwrap();
@@ -75,7 +75,7 @@ async fn connections_stay_open_when_the_name_gets_another_address_of_the_server(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timing: ./test soak postgres"]
+#[ignore = "needs: postgres; run: soak-timing"]
 async fn a_standby_with_the_same_name_does_not_raise_the_limit_of_sessions() {
     let servers = Postgres::start(PostgresSetup::default().nodes(2)).unwrap();
     let config = PostgresConfig { connections: 1, ..owner() };

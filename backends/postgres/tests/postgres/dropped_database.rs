@@ -68,7 +68,7 @@ impl Vanished {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn a_handle_waits_for_a_restore_before_it_creates_another_store_and_warns() {
     warnings::collect();
     for create in ["true", "on-write"] {
@@ -87,7 +87,7 @@ async fn a_handle_waits_for_a_restore_before_it_creates_another_store_and_warns(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timing: ./test soak postgres"]
+#[ignore = "needs: postgres; run: soak-timing"]
 async fn a_call_with_the_handles_timeout_survives_a_reset_of_the_database() {
     for timeout in [Duration::from_secs(2), Duration::from_secs(10)] {
         let handle = Vanished::new(Options::new().timeout(timeout)).await;
@@ -117,7 +117,7 @@ async fn disconnected_after(server: &Cluster, statements: &str) -> Handle {
 const PROMPTLY: Duration = Duration::from_secs(3);
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timing: ./test soak postgres"]
+#[ignore = "needs: postgres; run: soak-timing"]
 async fn a_handle_that_would_not_create_a_store_reports_its_error_without_waiting() {
     let server = Postgres::start(PostgresSetup::default()).unwrap();
     for (statements, kind) in [
@@ -145,7 +145,7 @@ async fn a_handle_that_would_not_create_a_store_reports_its_error_without_waitin
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn a_handle_waits_for_a_restore_that_has_begun_and_for_the_next_if_it_breaks_off() {
     let handle = Vanished::new(Options::new().set("timeout", "4s")).await;
     let begun = handle.create_database_with_first_type();
@@ -159,7 +159,7 @@ async fn a_handle_waits_for_a_restore_that_has_begun_and_for_the_next_if_it_brea
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timing: ./test soak postgres"]
+#[ignore = "needs: postgres; run: soak-timing"]
 async fn a_handle_waits_once_for_each_restore_that_breaks_off() {
     let handle = Vanished::new(Options::new()).await;
     for _ in 0..2 {
@@ -174,7 +174,7 @@ async fn a_handle_waits_once_for_each_restore_that_breaks_off() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn a_creation_that_collides_with_a_restore_uses_the_restored_store() {
     let config = owner();
     let restore = neighbour(&server().endpoints()[0]).await;

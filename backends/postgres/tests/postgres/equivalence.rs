@@ -289,7 +289,7 @@ async fn compare(present_step: &str, seed: u64) -> Result<HashSet<String>, Strin
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn the_present_level_acts_like_level_3() {
     let errors = compare(PRESENT_STEP, 1).await.unwrap();
     // A missing key, a missing lease, a key that is written twice, and one that is too long.
@@ -297,7 +297,7 @@ async fn the_present_level_acts_like_level_3() {
 }
 
 #[tokio::test]
-#[ignore = "slow: ./test soak postgres"]
+#[ignore = "needs: postgres; run: soak-load"]
 async fn the_present_level_acts_like_level_3_with_fresh_seeds() {
     let first = std::env::var("KVDB_SEED").map_or(2, |seed| seed.parse().unwrap());
     for seed in first..first + 10 {
@@ -306,7 +306,7 @@ async fn the_present_level_acts_like_level_3_with_fresh_seeds() {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn the_comparison_finds_planted_bugs() {
     for [sound, faulty] in [
         ["touched[hash] := true", "touched[hash] := false"],

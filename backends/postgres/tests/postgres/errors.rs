@@ -5,7 +5,7 @@ use kvdb_core::{ErrorKind, Retry, Secret};
 use super::*;
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn a_wrong_password_and_an_unknown_database_name_the_option() {
     let server = Postgres::start(PostgresSetup::default().auth()).unwrap();
     let right = owner();
@@ -21,7 +21,7 @@ async fn a_wrong_password_and_an_unknown_database_name_the_option() {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn a_role_needs_the_rights_of_the_script_and_no_more() {
     let (server, config) = (server(), owner());
     let role = format!("app{}", config.schema);
@@ -50,7 +50,7 @@ async fn a_role_needs_the_rights_of_the_script_and_no_more() {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn a_store_of_a_later_version_is_left_alone() {
     let (server, config) = (server(), owner());
     write(&open(server, &config).await, "a", "1").await;
@@ -61,7 +61,7 @@ async fn a_store_of_a_later_version_is_left_alone() {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn without_create_a_missing_store_stays_missing() {
     let config = PostgresConfig { create: false, ..owner() };
     let error = refused(&server().endpoints(), &config).await;
@@ -69,7 +69,7 @@ async fn without_create_a_missing_store_stays_missing() {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn a_schema_can_be_called_like_a_word_of_sql() {
     let store = open(server(), &PostgresConfig { schema: "user".to_owned(), ..owner() }).await;
     let mut feed = watch(&store, KeyRange::all(), None).await;
@@ -78,7 +78,7 @@ async fn a_schema_can_be_called_like_a_word_of_sql() {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn the_server_that_takes_writes_is_found_also_after_a_failover() {
     let servers = Postgres::start(PostgresSetup::default().nodes(2)).unwrap();
     let (config, mut endpoints) = (owner(), servers.endpoints());
@@ -109,7 +109,7 @@ async fn the_server_that_takes_writes_is_found_also_after_a_failover() {
 /// The replica was behind, so the new primary would give the lost revisions again. A watch that has read them would miss as many
 /// writes.
 #[tokio::test]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn a_watch_that_has_read_lost_writes_starts_again() {
     let servers = Postgres::start(PostgresSetup::default().nodes(2)).unwrap();
     let config = owner();
@@ -158,7 +158,7 @@ async fn a_watch_that_has_read_lost_writes_starts_again() {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn a_server_without_free_connections_reports_which_number_to_raise() {
     let server = Postgres::start(PostgresSetup::default().config("max_connections = 5")).unwrap();
     let config = PostgresConfig { connections: 1, ..owner() };

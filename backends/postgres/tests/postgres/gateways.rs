@@ -64,7 +64,7 @@ async fn a_password_that_a_pooler_refuses_is_no_outage() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn another_protocol_is_an_outage_for_an_open_handle() {
     let server = Postgres::start(PostgresSetup::default().tls(Tls::Server)).unwrap();
     let config = PostgresConfig { sslmode: Some(SslMode::Require), ..owner() };

@@ -32,7 +32,7 @@ fn sql_in_own_database(server: &Cluster, config: &PostgresConfig, text: &str) {
 // `psql` blocks its thread. So these tests spawn no task that runs it, which would stop the relays and the connections.
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timing: ./test soak postgres"]
+#[ignore = "needs: postgres; run: soak-timing"]
 async fn a_slow_write_succeeds() {
     const SLOW: &str =
         "CREATE FUNCTION @.slow() RETURNS trigger AS 'BEGIN PERFORM pg_sleep(6); RETURN NEW; END' LANGUAGE plpgsql;
@@ -56,7 +56,7 @@ async fn a_slow_write_succeeds() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timing: ./test soak postgres"]
+#[ignore = "needs: postgres; run: soak-timing"]
 async fn an_idle_session_that_the_network_has_lost_does_not_count() {
     let server = Postgres::start(PostgresSetup::default()).unwrap();
     let configs = WAYS.map(|way| PostgresConfig { connections: 1, ..hide(&server, way) });

@@ -100,7 +100,7 @@ fn repair_in(message: &str) -> &str {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn every_call_is_unavailable_without_an_index_and_the_error_has_the_repair() {
     for Damage { missing, statement } in indexes() {
         let client = Connected::new().await;
@@ -114,7 +114,7 @@ async fn every_call_is_unavailable_without_an_index_and_the_error_has_the_repair
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn a_store_works_with_renamed_indexes_and_without_the_one_that_is_not_unique() {
     let client = Connected::new().await;
     client.run("DROP INDEX @.head_lease");
@@ -133,7 +133,7 @@ async fn a_store_works_with_renamed_indexes_and_without_the_one_that_is_not_uniq
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn a_missing_index_is_an_outage_for_an_owner_that_cannot_read_the_catalog_of_indexes() {
     let name = owner().schema;
     let run = |database: &str, text: &str| server().psql(0, database, &text.replace('@', &name)).unwrap();
@@ -147,7 +147,7 @@ async fn a_missing_index_is_an_outage_for_an_owner_that_cannot_read_the_catalog_
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn a_missing_table_is_not_reported_as_a_missing_index() {
     let client = Connected::new().await;
     client.run("DROP TABLE @.lost");
@@ -155,7 +155,7 @@ async fn a_missing_table_is_not_reported_as_a_missing_index() {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn no_call_reads_or_writes_truncated_tables_until_they_are_reloaded() {
     const TABLES: [&str; 7] = ["deadlines", "flushed", "head", "leases", "log", "lost", "meta"];
     let client = Connected::new().await;
@@ -178,7 +178,7 @@ async fn no_call_reads_or_writes_truncated_tables_until_they_are_reloaded() {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn the_error_of_a_truncated_store_names_the_section_whose_cure_works() {
     const SECTION: &str = "Repairing an incomplete store";
     let page = include_str!("../../../../docs/stores/postgres.md");
@@ -199,7 +199,7 @@ async fn the_error_of_a_truncated_store_names_the_section_whose_cure_works() {
 
 /// A parallel restore loads the tables in any order.
 #[tokio::test]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn a_store_that_has_meta_but_not_its_revisions_is_unavailable() {
     let client = Connected::new().await;
     client.run("TRUNCATE @.log");
@@ -210,7 +210,7 @@ async fn a_store_that_has_meta_but_not_its_revisions_is_unavailable() {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn a_store_that_has_its_functions_but_not_its_tables_is_unavailable() {
     let client = Connected::new().await;
     client.run("DROP TABLE @.log, @.meta, @.head, @.flushed, @.leases, @.deadlines, @.lost CASCADE");
@@ -219,7 +219,7 @@ async fn a_store_that_has_its_functions_but_not_its_tables_is_unavailable() {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn an_empty_store_of_an_earlier_level_is_not_read_or_opened() {
     for level in 1..=3 {
         let config = PostgresConfig { create: false, ..owner() };
@@ -240,7 +240,7 @@ async fn an_empty_store_of_an_earlier_level_is_not_read_or_opened() {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn a_working_store_without_an_index_keeps_its_level_until_it_is_repaired() {
     warnings::collect();
     for level in 2..=3 {
@@ -258,7 +258,7 @@ async fn a_working_store_without_an_index_keeps_its_level_until_it_is_repaired()
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn a_store_that_an_earlier_restore_has_broken_names_its_repair() {
     let config = owner();
     create_at_level(server(), &config, 3);
@@ -273,7 +273,7 @@ async fn a_store_that_an_earlier_restore_has_broken_names_its_repair() {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn a_connected_client_skips_revisions_after_a_restore_of_the_rows() {
     let client = Connected::new().await;
     client.run("UPDATE @.meta SET timeline = 'restored'");
@@ -283,7 +283,7 @@ async fn a_connected_client_skips_revisions_after_a_restore_of_the_rows() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres, pgbouncer; run: gate"]
 async fn maintenance_is_not_mistaken_for_a_restore_directly_or_behind_a_pooler() {
     let pooler = server().pgbouncer().unwrap();
     let config = owner();
@@ -325,7 +325,7 @@ async fn maintenance_is_not_mistaken_for_a_restore_directly_or_behind_a_pooler()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn leases_are_granted_and_kept_while_the_log_is_locked() {
     let client = Connected::new().await;
     let admin = neighbour(&server().endpoints()[0]).await;
@@ -337,7 +337,7 @@ async fn leases_are_granted_and_kept_while_the_log_is_locked() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn leases_are_kept_while_the_other_growing_tables_are_locked() {
     let client = Connected::new().await;
     let admin = neighbour(&server().endpoints()[0]).await;

@@ -4,7 +4,7 @@ use super::shared_server::sql;
 use super::*;
 
 #[tokio::test]
-#[ignore = "timing: ./test soak postgres"]
+#[ignore = "needs: postgres; run: soak-timing"]
 async fn after_a_crash_every_lease_starts_again() {
     let (server, config) = (Postgres::start(PostgresSetup::default()).unwrap(), owner());
     let store = open(&server, &config).await;
@@ -24,7 +24,7 @@ async fn after_a_crash_every_lease_starts_again() {
 }
 
 #[tokio::test]
-#[ignore = "timing: ./test soak postgres"]
+#[ignore = "needs: postgres; run: soak-timing"]
 async fn another_client_takes_over_and_keys_that_expired_alone_are_gone_before_the_first_read() {
     let config = owner();
     let (first, second) = (open(server(), &config).await, open(server(), &config).await);
@@ -40,7 +40,7 @@ async fn another_client_takes_over_and_keys_that_expired_alone_are_gone_before_t
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn no_lease_outlasts_its_ttl_after_the_clock_goes_back() {
     let config = owner();
     let store = open(server(), &config).await;

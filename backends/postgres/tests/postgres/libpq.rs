@@ -92,7 +92,7 @@ async fn session(endpoint: &str, query: &str, variables: &str, expression: &str)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn a_directory_as_the_host_is_a_unix_socket() {
     let Strict { endpoint, port, sockets, .. } = strict();
     let encoded = format!("{}:{port}", sockets.replace('/', "%2F"));
@@ -105,7 +105,7 @@ async fn a_directory_as_the_host_is_a_unix_socket() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn the_options_host_port_and_hostaddr_choose_the_server() {
     let Strict { server, endpoint, port, sockets } = strict();
     let list = format!("host={sockets}/none,127.0.0.1&port=1,{port}");
@@ -116,7 +116,7 @@ async fn the_options_host_port_and_hostaddr_choose_the_server() {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn settings_of_the_session_reach_the_server() {
     let endpoint = &strict().endpoint;
     works(endpoint, "options=-c search_path=app -c statement_timeout=1min", "").await;
@@ -126,7 +126,7 @@ async fn settings_of_the_session_reach_the_server() {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres, pgbouncer; run: gate"]
 async fn settings_of_the_session_are_refused_behind_a_pooler() {
     let pooler = server().pgbouncer().unwrap();
     let error = fails(&pooler.endpoint(), "options=-c work_mem=1MB", "", "remove `options`").await;
@@ -134,7 +134,7 @@ async fn settings_of_the_session_are_refused_behind_a_pooler() {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn options_of_other_drivers_are_accepted_unless_they_ask_for_a_missing_check() {
     let endpoint = &strict().endpoint;
     for query in [
@@ -160,7 +160,7 @@ async fn options_of_other_drivers_are_accepted_unless_they_ask_for_a_missing_che
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn the_password_comes_from_the_uri_then_a_variable_then_a_file() {
     let Strict { endpoint, port, .. } = strict();
     let home = TempDir::new().unwrap();
@@ -184,7 +184,7 @@ async fn the_password_comes_from_the_uri_then_a_variable_then_a_file() {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn the_passfile_is_read_for_each_login() {
     let (endpoint, directory) = (&strict().endpoint, TempDir::new().unwrap());
     let file = directory.path().join("passwords");
@@ -197,7 +197,7 @@ async fn the_passfile_is_read_for_each_login() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn the_variables_of_tls_are_honoured() {
     let Strict { server: secure, endpoint, .. } = strict();
     let certs = secure.certs().unwrap();
@@ -231,7 +231,7 @@ fn home_with(files: &[(&str, &Path)]) -> (TempDir, String) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn a_server_with_only_tls_is_accepted_exactly_if_psql_accepts_it() {
     let Strict { server, endpoint, .. } = strict();
     let certs = server.certs().unwrap();
@@ -263,7 +263,7 @@ async fn a_server_with_only_tls_is_accepted_exactly_if_psql_accepts_it() {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn direct_negotiation_keeps_the_checks_of_the_environment() {
     let Strict { server, endpoint, .. } = strict();
     let ca = server.certs().unwrap().ca();
@@ -279,7 +279,7 @@ async fn direct_negotiation_keeps_the_checks_of_the_environment() {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn a_demand_of_the_environment_is_met_or_refused() {
     let Strict { server, endpoint, .. } = strict();
     let ca = server.certs().unwrap().ca();
@@ -307,7 +307,7 @@ async fn a_demand_of_the_environment_is_met_or_refused() {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn the_certificate_in_the_home_directory_is_used_in_every_mode() {
     let Strict { server, endpoint, .. } = strict();
     let certs = server.certs().unwrap();
@@ -338,7 +338,7 @@ fn no_variable_weakens_or_redirects_a_uri() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn prefer_and_allow_use_the_kind_of_connection_that_the_server_accepts() {
     let endpoint = &strict().endpoint;
     assert_eq!(session(endpoint, "sslmode=prefer", "", "ssl").await, "t");
@@ -357,7 +357,7 @@ async fn prefer_and_allow_use_the_kind_of_connection_that_the_server_accepts() {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn only_prefer_goes_on_in_plain_text_after_a_failed_handshake() {
     let behind = strict().endpoint.clone();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -381,7 +381,7 @@ async fn only_prefer_goes_on_in_plain_text_after_a_failed_handshake() {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn a_stricter_option_of_another_driver_raises_sslmode_except_on_a_socket() {
     let Strict { server, endpoint, port, sockets } = strict();
     let ca = format!("ca_file={}", server.certs().unwrap().ca().display());
@@ -400,7 +400,7 @@ async fn a_stricter_option_of_another_driver_raises_sslmode_except_on_a_socket()
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn plain_text_after_a_failed_handshake_gets_a_warning() {
     kvdb_test_helpers::warnings::collect();
     let Strict { server, endpoint, .. } = strict();

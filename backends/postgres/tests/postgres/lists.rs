@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn a_limited_list_reads_no_more_of_a_long_range() {
     let config = owner();
     let store = open(server(), &config).await;

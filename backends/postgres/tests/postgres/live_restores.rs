@@ -137,37 +137,37 @@ async fn restore_beside_clients(script: &str, errors: Errors) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: ./test soak postgres"]
+#[ignore = "needs: postgres; run: soak-load"]
 async fn clean_restore() {
     restore_beside_clients(restores::CLEAN, Errors::AlsoMissing).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: ./test soak postgres"]
+#[ignore = "needs: postgres; run: soak-load"]
 async fn parallel_clean_restore() {
     restore_beside_clients(&format!("{} --jobs=4", restores::CLEAN), Errors::AlsoMissing).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: ./test soak postgres"]
+#[ignore = "needs: postgres; run: soak-load"]
 async fn clean_restore_in_one_transaction() {
     restore_beside_clients(restores::CLEAN_IN_ONE_TRANSACTION, Errors::AlsoMissing).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: ./test soak postgres"]
+#[ignore = "needs: postgres; run: soak-load"]
 async fn reload_of_truncated_tables() {
     restore_beside_clients(restores::RELOAD, Errors::Transient).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: ./test soak postgres"]
+#[ignore = "needs: postgres; run: soak-load"]
 async fn the_manuals_restore_of_the_rows() {
     restore_beside_clients(&steps_of_the_manual(), Errors::Transient).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timing: ./test soak postgres"]
+#[ignore = "needs: postgres; run: soak-timing"]
 async fn restore_into_a_new_database() {
     let script = "dropdb --force shop; createdb shop; sleep 2; psql -q -v ON_ERROR_STOP=1 shop <backup.sql";
     restore_beside_clients(script, Errors::AlsoMissing).await;
@@ -175,7 +175,7 @@ async fn restore_into_a_new_database() {
 
 /// The transaction takes longer than the handles wait for it.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timing: ./test soak postgres"]
+#[ignore = "needs: postgres; run: soak-timing"]
 async fn long_restore_into_a_new_database_in_one_transaction() {
     let script = "dropdb --force shop; createdb shop; sleep 2
         psql -q -1 -v ON_ERROR_STOP=1 shop -f backup.sql -c 'SELECT pg_sleep(3)'";
@@ -239,7 +239,7 @@ impl Shop {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn the_manual_replaces_the_rows_only_with_a_dump_that_has_keys() {
     let shop = Shop::without_tables().await;
     let steps = first_block("Restoring only the rows");
@@ -254,7 +254,7 @@ async fn the_manual_replaces_the_rows_only_with_a_dump_that_has_keys() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn the_manual_replaces_the_schema_only_with_a_dump_that_has_keys() {
     let shop = Shop::without_tables().await;
     let steps = first_block("Restoring only the store");
@@ -270,7 +270,7 @@ async fn the_manual_replaces_the_schema_only_with_a_dump_that_has_keys() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn the_manual_replaces_the_database_only_with_a_dump_that_has_keys() {
     let shop = Shop::without_tables().await;
     let steps = format!("dropdb --if-exists shop_restored\n{}", first_block("Restoring a database"));
@@ -281,7 +281,7 @@ async fn the_manual_replaces_the_database_only_with_a_dump_that_has_keys() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn leases_expire_after_the_manuals_restore_into_a_new_store() {
     let shop = Shop::without_tables().await;
     let old = shop.connect().await;
@@ -303,7 +303,7 @@ async fn leases_expire_after_the_manuals_restore_into_a_new_store() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn a_dump_of_level_3_replaces_a_store_of_level_4() {
     let shop = Shop::without_tables().await;
     shop.sql(&format!(
@@ -324,7 +324,7 @@ async fn a_dump_of_level_3_replaces_a_store_of_level_4() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn writers_notify_a_session_that_has_watched_since_before_a_restore() {
     let shop = Shop::without_tables().await;
     shop.connect().await.close().await.unwrap();
@@ -338,7 +338,7 @@ async fn writers_notify_a_session_that_has_watched_since_before_a_restore() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn revisions_jump_after_a_restore_although_the_owner_cannot_see_the_files_of_tables() {
     let shop = Shop::without_tables().await;
     shop.sql("CREATE ROLE app LOGIN; ALTER DATABASE shop OWNER TO app");

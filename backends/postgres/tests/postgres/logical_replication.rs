@@ -96,7 +96,7 @@ fn config(database: &str) -> PostgresConfig {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn readers_change_nothing_and_warn_once() {
     warnings::collect();
     for moving in [Move::new().await, Move::at_level_3().await] {
@@ -124,7 +124,7 @@ async fn readers_change_nothing_and_warn_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn a_read_only_transaction_gives_the_sources_reply() {
     let moving = Move::new().await;
     let before = moving.green(UPKEEP);
@@ -169,7 +169,7 @@ async fn a_read_only_transaction_gives_the_sources_reply() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn each_write_of_the_app_makes_a_client_maintain_the_store() {
     let moving = Move::at_level_3().await;
     for call in ["put", "grant", "keep_alive", "revoke", "compact"] {
@@ -203,7 +203,7 @@ async fn each_write_of_the_app_makes_a_client_maintain_the_store() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn a_reader_maintains_the_store_once_the_subscription_has_ended() {
     for end in ["DROP SUBSCRIPTION move", "ALTER SUBSCRIPTION move DISABLE"] {
         let moving = Move::at_level_3().await;
@@ -219,7 +219,7 @@ async fn a_reader_maintains_the_store_once_the_subscription_has_ended() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn a_subscription_counts_only_if_it_covers_the_store_and_the_role_can_see_it() {
     let moving = Move::start(None, "TABLE orders").await;
     moving.green("DROP SCHEMA kvdb CASCADE");
@@ -247,7 +247,7 @@ fn steps_of_the_manual() -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn the_manuals_move_keeps_leases_and_the_limits_of_the_history() {
     let steps = steps_of_the_manual();
     let [check, finish] = &steps[..] else { panic!("{steps:?}") };

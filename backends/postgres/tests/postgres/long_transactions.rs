@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn a_transaction_that_stays_open_elsewhere_neither_blocks_writes_nor_lets_tables_grow() {
     let (server, config) = (Postgres::start(PostgresSetup::default()).unwrap(), owner());
     let store = open(&server, &PostgresConfig { history_revisions: 100, ..config.clone() }).await;

@@ -28,7 +28,7 @@ async fn handle(relays: &[&Relay], options: &Options) -> Handle {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn a_pooler_that_drops_later_replies_gets_one_call_at_a_time() {
     for isolation in ["read\\ committed", "serializable"] {
         let pooler = relay(true).await;
@@ -51,7 +51,7 @@ async fn a_pooler_that_drops_later_replies_gets_one_call_at_a_time() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn the_reply_to_another_call_is_never_data() {
     let pooler = relay(true).await;
     let kv = handle(&[&pooler], &options().timeout(SOON)).await;
@@ -110,13 +110,13 @@ async fn recovers(is_pooler: bool, host_is_dead: bool, options: Options) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timing: ./test soak postgres"]
+#[ignore = "needs: postgres; run: soak-timing"]
 async fn calls_watches_and_locks_leave_connections_whose_packets_vanish() {
     tokio::join!(recovers(false, false, options()), recovers(true, false, options()));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timing: ./test soak postgres"]
+#[ignore = "needs: postgres; run: soak-timing"]
 async fn calls_watches_and_locks_leave_a_host_whose_packets_vanish() {
     tokio::join!(recovers(false, true, options()), recovers(true, true, options()));
 }
@@ -124,7 +124,7 @@ async fn calls_watches_and_locks_leave_a_host_whose_packets_vanish() {
 /// A session has no state for a moment after its login. The launcher of logical replication stands in for it: it has no state
 /// while it runs, belongs to the owner, and has an empty `application_name`.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timing: ./test soak postgres"]
+#[ignore = "needs: postgres; run: soak-timing"]
 async fn a_session_without_a_state_does_not_make_a_lost_write_wait() {
     const FIND: &str = "SELECT FROM pg_stat_activity WHERE usename = $1 AND application_name = '' AND state IS NULL";
     let admin = neighbour(&server().endpoints()[0]).await;
@@ -133,7 +133,7 @@ async fn a_session_without_a_state_does_not_make_a_lost_write_wait() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn a_handle_that_only_watches_reports_an_outage() {
     let (network, (reports, mut reported)) = (relay(false).await, tokio::sync::mpsc::unbounded_channel());
     let options = options().timeout(SOON).on_outage(move |outage| {

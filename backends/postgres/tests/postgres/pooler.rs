@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres, pgbouncer; run: gate"]
 async fn everything_works_behind_a_pooler_and_watches_poll() {
     let config = PostgresConfig { poll_interval: Duration::from_millis(50), ..owner() };
     let pooler = server().pgbouncer().unwrap();
@@ -23,7 +23,7 @@ async fn everything_works_behind_a_pooler_and_watches_poll() {
 
 /// The pooler keeps the connections of its clients, whatever happens to the server behind it.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres, pgbouncer; run: gate"]
 async fn a_server_that_became_a_replica_behind_a_pooler_is_left() {
     let servers = Postgres::start(PostgresSetup::default().nodes(2)).unwrap();
     let (pooler, other, config) = (servers.pgbouncer().unwrap(), servers.member(1).unwrap(), owner());

@@ -48,7 +48,7 @@ async fn rows_read(session: &tokio_postgres::Client, config: &PostgresConfig, st
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn plans_from_empty_tables_read_few_rows_beside_an_old_transaction() {
     let server = own_server();
     for is_analyzed in [false, true] {
@@ -74,7 +74,7 @@ async fn plans_from_empty_tables_read_few_rows_beside_an_old_transaction() {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn the_session_that_has_migrated_a_small_store_reads_few_rows() {
     let server = own_server();
     let config = owner();
@@ -93,7 +93,7 @@ async fn the_session_that_has_migrated_a_small_store_reads_few_rows() {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn a_get_does_not_read_the_rows_of_a_large_uncommitted_write() {
     let config = owner();
     get(&open(server(), &config).await, "a").await;
@@ -109,7 +109,7 @@ async fn a_get_does_not_read_the_rows_of_a_large_uncommitted_write() {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn a_get_does_not_read_the_rows_of_the_uncommitted_first_write() {
     let config = owner();
     get(&open(server(), &config).await, "a").await;
@@ -125,7 +125,7 @@ async fn a_get_does_not_read_the_rows_of_the_uncommitted_first_write() {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn a_transaction_does_not_hold_all_its_large_values_in_memory() {
     const OPERATIONS: i64 = 200;
     const VALUE_BYTES: i64 = 1 << 20;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::*;
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn of_several_handles_that_create_a_key_one_wins() {
     let config = PostgresConfig { connections: 2, ..owner() };
     let stores = futures_util::future::join_all((0..6).map(|_| open(server(), &config))).await;
@@ -27,7 +27,7 @@ async fn of_several_handles_that_create_a_key_one_wins() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn a_watch_delivers_the_writes_of_all_handles_once_and_in_order() {
     let config = PostgresConfig { connections: 2, ..owner() };
     let stores = futures_util::future::join_all((0..4).map(|_| open(server(), &config))).await;
@@ -53,7 +53,7 @@ async fn a_watch_delivers_the_writes_of_all_handles_once_and_in_order() {
 
 /// Every write wakes a watch of such a range. Without progress, the watch could not resume once the history has moved on.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn a_quiet_watch_reports_progress_although_others_write_all_the_time() {
     let store = Arc::new(open(server(), &owner()).await);
     let mut quiet = watch(&store, KeyRange::prefix(b"quiet"), None).await;

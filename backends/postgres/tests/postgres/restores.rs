@@ -14,7 +14,7 @@ fn restored(from: &Cluster) -> Postgres {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn revisions_rise_over_repeated_restores() {
     let (mut server, config) = (Postgres::start(PostgresSetup::default()).unwrap(), owner());
     write(&open(&server, &config).await, "kept", "1").await;
@@ -29,7 +29,7 @@ async fn revisions_rise_over_repeated_restores() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn revisions_rise_in_a_copy_of_the_database_for_an_owner_with_few_rights() {
     let name = owner().schema;
     let run = |database: &str, text: &str| server().psql(0, database, &text.replace('@', &name)).unwrap();
@@ -49,7 +49,7 @@ async fn revisions_rise_in_a_copy_of_the_database_for_an_owner_with_few_rights()
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn the_migration_skips_revisions_only_in_a_store_that_was_restored() {
     for was_restored in [false, true] {
         let config = owner();
@@ -61,7 +61,7 @@ async fn the_migration_skips_revisions_only_in_a_store_that_was_restored() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres, pgbouncer; run: gate"]
 async fn a_watch_behind_a_pooler_notices_a_restore_without_a_write() {
     let (old, config) = (Postgres::start(PostgresSetup::default()).unwrap(), owner());
     write(&open(&old, &config).await, "a", "1").await;
@@ -85,7 +85,7 @@ async fn a_watch_behind_a_pooler_notices_a_restore_without_a_write() {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn revisions_rise_when_only_the_timeline_of_neon_changes() {
     let name = owner().schema;
     let run = |text: &str| server().psql(0, "postgres", &text.replace('@', &name)).unwrap();

@@ -45,7 +45,7 @@ pub(super) async fn handle(server: &Cluster, config: &PostgresConfig, options: O
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn a_schema_with_foreign_objects_is_refused_and_an_empty_one_is_used() {
     for (object, unchanged) in [
         ("TABLE @.meta AS SELECT 7 AS version", "version = 7 FROM @.meta"),
@@ -67,7 +67,7 @@ async fn a_schema_with_foreign_objects_is_refused_and_an_empty_one_is_used() {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn the_migration_keeps_rights_owners_and_foreign_objects() {
     let config = owner();
     let run = |text: &str| sql(server(), &config, text);
@@ -96,7 +96,7 @@ async fn the_migration_keeps_rights_owners_and_foreign_objects() {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn the_migration_from_level_2_keeps_revisions_clients_and_the_settings_of_functions() {
     let config = owner();
     let run = |text: &str| sql(server(), &config, text);
@@ -118,7 +118,7 @@ async fn the_migration_from_level_2_keeps_revisions_clients_and_the_settings_of_
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn a_write_sets_tcp_user_timeout_only_on_linux() {
     let config = owner();
     write(&open(server(), &config).await, "a", "1").await;
@@ -140,7 +140,7 @@ async fn a_write_sets_tcp_user_timeout_only_on_linux() {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn a_watch_of_a_missing_store_creates_nothing_and_sees_the_first_write() {
     let config = owner();
     let lazy = || handle(server(), &config, Options::new().set("create", "on-write"));
@@ -159,7 +159,7 @@ async fn a_watch_of_a_missing_store_creates_nothing_and_sees_the_first_write() {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn short_lived_writers_delete_old_history() {
     let config = PostgresConfig { history_revisions: 5, ..owner() };
     let run = |text: &str| sql(server(), &config, text);
@@ -177,7 +177,7 @@ async fn short_lived_writers_delete_old_history() {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn deleted_values_count_for_the_size_of_a_reply() {
     let config = owner();
     let store = open(server(), &config).await;
@@ -191,7 +191,7 @@ async fn deleted_values_count_for_the_size_of_a_reply() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres, pgbouncer; run: gate"]
 async fn a_serializable_default_works_and_stays_for_the_neighbour() {
     let server =
         Postgres::start(PostgresSetup::default().config("default_transaction_isolation = serializable")).unwrap();
@@ -216,7 +216,7 @@ async fn a_serializable_default_works_and_stays_for_the_neighbour() {
 }
 
 #[test]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 fn the_damage_of_the_release_is_found() {
     let (config, first) = (owner(), include_str!("../../sql/001.sql"));
     let run = |text: &str| sql(server(), &config, text);
@@ -229,7 +229,7 @@ fn the_damage_of_the_release_is_found() {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn a_client_with_the_default_keeps_the_history_that_another_has_asked_for() {
     for (history_revisions, oldest) in [(0, "1"), (30_000, "20001"), (10_000, "40001"), (5, "40001")] {
         let config = owner();

@@ -7,7 +7,7 @@ use kvdb_servers::Tls;
 use super::*;
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn each_sslmode_checks_what_it_says() {
     let server = Postgres::start(PostgresSetup::default().tls(Tls::Server).auth()).unwrap();
     let (config, certs) = (owner(), server.certs().unwrap());
@@ -38,7 +38,7 @@ async fn each_sslmode_checks_what_it_says() {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn a_server_without_tls_is_used_in_plain_text_unless_tls_is_required() {
     let config = owner();
     write(&open(server(), &config).await, "a", "1").await;
@@ -48,7 +48,7 @@ async fn a_server_without_tls_is_used_in_plain_text_unless_tls_is_required() {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn a_certificate_can_be_the_login() {
     let server = Postgres::start(PostgresSetup::default().tls(Tls::Mutual)).unwrap();
     let (config, certs) = (PostgresConfig { password: None, ..owner() }, server.certs().unwrap());

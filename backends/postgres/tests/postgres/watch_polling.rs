@@ -45,20 +45,20 @@ async fn quiet_watches_advance_without_calls(port: u16) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres; run: gate"]
 async fn quiet_watches_advance_without_calls_of_their_own() {
     quiet_watches_advance_without_calls(server().member(0).unwrap().port()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres, pgbouncer; run: gate"]
 async fn behind_a_pooler_an_unrelated_write_wakes_no_watch() {
     let pooler = server().pgbouncer().unwrap();
     quiet_watches_advance_without_calls(pooler.endpoint().rsplit(':').next().unwrap().parse().unwrap()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs PostgreSQL: ./test postgres"]
+#[ignore = "needs: postgres, pgbouncer; run: gate"]
 async fn a_change_behind_more_writes_than_a_poll_reads_is_delivered() {
     let config = owner();
     let pooler = server().pgbouncer().unwrap();

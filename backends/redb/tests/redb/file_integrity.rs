@@ -183,7 +183,7 @@ async fn a_file_with_a_flipped_bit_is_refused_or_whole() {
 /// The file of a process that was killed has a journal. Only the last write in it can be missing: a power cut could have damaged
 /// it before it was acknowledged.
 #[tokio::test]
-#[cfg_attr(not(target_os = "linux"), ignore = "only Linux has the journal")]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs: linux; run: gate")]
 async fn a_journal_with_a_flipped_bit_is_refused_or_lacks_at_most_the_last_write() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("a.redb");

@@ -180,7 +180,7 @@ async fn put_under_a_dead_lease(path: &Path, key: &str, ttl: Duration) -> LeaseI
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "timing: ./test soak redb"]
+#[ignore = "needs: redb; run: soak-timing"]
 async fn take_overs_keep_a_living_lease_and_do_not_renew_a_dead_one() {
     let (_directory, path) = file();
     let (first, holder) = (open(&path).await, open(&path).await);

@@ -82,7 +82,7 @@ async fn exists(store: &RedisBackend, key: &str) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "needs: redis; run: gate"]
 async fn a_clock_that_goes_back_and_returns_ends_no_lease_early() {
     let clock = Clocked::start();
     let store = clock.open(&plain()).await;
@@ -105,7 +105,7 @@ async fn a_clock_that_goes_back_and_returns_ends_no_lease_early() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "needs: redis; run: gate"]
 async fn a_keep_alive_on_a_clock_that_is_behind_keeps_the_original_deadline() {
     let clock = Clocked::start();
     let store = clock.open(&plain()).await;
@@ -123,7 +123,7 @@ async fn a_keep_alive_on_a_clock_that_is_behind_keeps_the_original_deadline() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "needs: redis; run: gate"]
 async fn a_clock_that_stays_back_costs_at_most_one_more_ttl() {
     for step in [10, 50, 70, 110, 600] {
         let clock = Clocked::start();
@@ -141,7 +141,7 @@ async fn a_clock_that_stays_back_costs_at_most_one_more_ttl() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "needs: redis; run: gate"]
 async fn a_lease_that_the_recovery_delay_has_spared_keeps_both_bounds() {
     for returns in [false, true] {
         let clock = Clocked::start();

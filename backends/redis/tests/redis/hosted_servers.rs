@@ -42,7 +42,7 @@ fn overwrite(reply: &mut [u8], field: &str, value: &[u8]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "needs: redis; run: gate"]
 async fn a_constant_run_id_does_not_hide_a_restart() {
     let server = Server::start(&[]);
     let endpoint = editing(&server, |reply| overwrite(reply, "run_id:", &[b'0'; 40])).await;
@@ -57,7 +57,7 @@ async fn a_constant_run_id_does_not_hide_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "needs: redis; run: gate"]
 async fn a_32_bit_server_is_refused_before_the_first_write() {
     let server = Server::start(&[]);
     let endpoint = editing(&server, |reply| overwrite(reply, "arch_bits:", b"32")).await;
@@ -66,7 +66,7 @@ async fn a_32_bit_server_is_refused_before_the_first_write() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "needs: redis; run: gate"]
 async fn an_unknown_error_ends_no_watch_and_no_worker() {
     // The replies to AUTH and SELECT, to HELLO, and to a script.
     for spoiled in ["+OK", "*14\r\n", "*3\r\n$2\r\nok"] {
@@ -98,7 +98,7 @@ async fn an_unknown_error_ends_no_watch_and_no_worker() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "needs: redis; run: gate"]
 async fn a_clock_that_steps_back_costs_one_delay_and_one_ttl() {
     const STEP_MILLIS: u64 = 24 * 3_600_000;
     let server = Server::start(&[]);
@@ -127,7 +127,7 @@ async fn a_clock_that_steps_back_costs_one_delay_and_one_ttl() {
 
 #[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "needs: redis; run: gate"]
 async fn an_idle_connection_has_tcp_keepalive() {
     let server = Server::start(&[]);
     let kv = connect(&server.endpoint, &plain()).await;
@@ -142,7 +142,7 @@ async fn an_idle_connection_has_tcp_keepalive() {
 
 #[cfg(any(feature = "tls", feature = "tls-ring"))]
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "needs: redis; run: gate"]
 async fn maxclients_is_named_with_tls() {
     let server =
         kvdb_servers::Redis::start(kvdb_servers::RedisSetup::default().tls(kvdb_servers::Tls::Server)).unwrap();

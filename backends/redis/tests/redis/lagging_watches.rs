@@ -58,7 +58,7 @@ async fn expect_last(feed: &mut Feed) {
 }
 
 #[tokio::test]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "needs: redis; run: gate"]
 async fn watches_that_are_behind_share_a_read_of_the_log() {
     let busy = Busy::start().await;
     let mut feeds = busy.watches(busy.early.iter()).await;
@@ -68,7 +68,7 @@ async fn watches_that_are_behind_share_a_read_of_the_log() {
 
 /// Each watch is further behind than the one before, so they can share nothing.
 #[tokio::test]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "needs: redis; run: gate"]
 async fn a_call_does_not_wait_for_each_watch_that_is_behind() {
     let busy = Busy::start().await;
     let mut feeds = busy.watches(busy.early.iter().rev()).await;
@@ -85,7 +85,7 @@ async fn a_call_does_not_wait_for_each_watch_that_is_behind() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "needs: redis; run: gate"]
 async fn one_read_of_the_log_has_a_limited_size() {
     let busy = Busy::start().await;
     let spec = WatchSpec::new(KeyRange::prefix(b"app/"), Some(busy.early[0]), false);

@@ -6,7 +6,7 @@ use super::server::PASSWORD;
 use super::*;
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "needs: redis; run: gate"]
 async fn no_error_and_no_debug_text_has_the_password() {
     let server = Server::start(&[]);
     server.add_user("");
@@ -38,7 +38,7 @@ async fn no_error_and_no_debug_text_has_the_password() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "needs: redis; run: gate"]
 async fn a_password_works_without_a_user() {
     let server = Server::start(&[]);
     server.run(&format!("CONFIG SET requirepass {PASSWORD}"));
@@ -49,7 +49,7 @@ async fn a_password_works_without_a_user() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "needs: redis; run: gate"]
 async fn a_rotated_password_file_is_read_again() {
     let server = Server::start(&[]);
     server.add_user("");
@@ -65,7 +65,7 @@ async fn a_rotated_password_file_is_read_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "needs: redis; run: gate"]
 async fn databases_and_prefixes_are_separate_stores() {
     let server = Server::start(&[]);
     for options in [plain().set("db", 2), plain().set("prefix", "other:"), plain()] {
@@ -82,7 +82,7 @@ async fn databases_and_prefixes_are_separate_stores() {
 
 #[cfg(unix)]
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "needs: redis; run: gate"]
 async fn a_unix_socket_serves_calls_and_watches() {
     let directory = tempfile::tempdir().unwrap();
     let socket = directory.path().join("redis.sock").display().to_string();
@@ -95,7 +95,7 @@ async fn a_unix_socket_serves_calls_and_watches() {
 
 #[cfg(any(feature = "tls", feature = "tls-ring"))]
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "needs: redis; run: gate"]
 async fn tls_checks_both_certificates() {
     let server = Redis::start(RedisSetup::default().tls(Tls::Mutual)).unwrap();
     let certs = server.certs().unwrap();
@@ -143,7 +143,7 @@ async fn a_path_that_is_no_number_leads_to_the_domain() {
 
 /// Rights are checked when a client connects, so only a later change can stop a script half way.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "needs: redis; run: gate"]
 async fn a_lease_whose_end_was_refused_half_way_ends_later() {
     let server = Server::start(&[]);
     server.add_user("");

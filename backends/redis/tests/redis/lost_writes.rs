@@ -128,38 +128,38 @@ async fn holders_do_not_overlap(loss: Loss) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "needs: redis; run: gate"]
 async fn holders_do_not_overlap_after_an_empty_restart() {
     holders_do_not_overlap(Loss::EmptyRestart).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timing: ./test soak redis"]
+#[ignore = "needs: redis; run: soak-timing"]
 async fn holders_do_not_overlap_after_flushall() {
     holders_do_not_overlap(Loss::Flush).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timing: ./test soak redis"]
+#[ignore = "needs: redis; run: soak-timing"]
 async fn holders_do_not_overlap_after_an_old_snapshot() {
     holders_do_not_overlap(Loss::OldSnapshot).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timing: ./test soak redis"]
+#[ignore = "needs: redis; run: soak-timing"]
 async fn holders_do_not_overlap_after_a_cut_log() {
     holders_do_not_overlap(Loss::CutLog).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timing: ./test soak redis"]
+#[ignore = "needs: redis; run: soak-timing"]
 async fn holders_do_not_overlap_after_the_promotion_of_a_lagging_replica() {
     holders_do_not_overlap(Loss::LaggingReplica).await;
 }
 
 /// The delay is long enough for a restart on a busy machine.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "needs: redis; run: gate"]
 async fn a_holder_goes_on_only_if_its_own_key_survived() {
     let mut servers = Lossy::start(Loss::OldSnapshot);
     let options = delayed(2 * DELAY);
@@ -193,7 +193,7 @@ async fn a_holder_goes_on_only_if_its_own_key_survived() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "needs: redis; run: gate"]
 async fn a_watch_reports_a_gap_after_lost_writes() {
     for loss in [Loss::EmptyRestart, Loss::Flush, Loss::OldSnapshot, Loss::CutLog, Loss::LaggingReplica] {
         let mut servers = Lossy::start(loss);
@@ -224,7 +224,7 @@ async fn a_watch_reports_a_gap_after_lost_writes() {
 
 /// The position of the watch is then between two revisions of the new primary, and far from the start of its epoch.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "needs: redis; run: gate"]
 async fn a_watch_reports_a_gap_if_both_primaries_took_writes() {
     let mut servers = Lossy::start(Loss::LaggingReplica);
     let kv = try_connect(&servers.endpoints(), &plain()).await.unwrap();
@@ -255,7 +255,7 @@ struct Watched {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "needs: redis; run: gate"]
 async fn a_watch_goes_on_after_a_restart_that_lost_nothing() {
     let server = Server::start(&[]);
     let kv = connect(&server.endpoint, &delayed(LONG)).await;

@@ -19,7 +19,7 @@ fn history(server: &Server) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "needs: redis; run: gate"]
 async fn the_history_leaves_room_on_a_small_server_also_if_its_size_is_hidden() {
     for options in [plain(), as_user(plain())] {
         let server = Server::start(&["maxmemory 25mb"]);
@@ -33,7 +33,7 @@ async fn the_history_leaves_room_on_a_small_server_also_if_its_size_is_hidden() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "needs: redis; run: gate"]
 async fn a_history_that_is_too_large_shrinks_but_keeps_the_newest_revision() {
     let server = Server::start(&["maxmemory 1gb"]);
     churn(&connect(&server.endpoint, &plain()).await, 20).await;
@@ -53,7 +53,7 @@ async fn a_history_that_is_too_large_shrinks_but_keeps_the_newest_revision() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "needs: redis; run: gate"]
 async fn a_list_shows_one_revision_while_writers_replace_the_smallest_history() {
     let server = Server::start(&["maxmemory 32mb"]);
     let kv = connect(&server.endpoint, &plain()).await;
@@ -69,7 +69,7 @@ async fn a_list_shows_one_revision_while_writers_replace_the_smallest_history() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "needs: redis; run: gate"]
 async fn a_queue_drains_on_a_full_server_that_refuses_new_data() {
     let server = Server::start(&[]);
     let kv = connect(&server.endpoint, &plain()).await;
@@ -92,7 +92,7 @@ async fn a_queue_drains_on_a_full_server_that_refuses_new_data() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "needs: redis; run: gate"]
 async fn batches_retries_and_delayed_jobs_drain_on_a_full_server() {
     let server = Server::start(&[]);
     let kv = connect(&server.endpoint, &plain()).await;
@@ -109,7 +109,7 @@ async fn batches_retries_and_delayed_jobs_drain_on_a_full_server() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "needs: redis; run: gate"]
 async fn on_a_full_server_a_job_that_writes_ends_dead_unless_it_snoozes() {
     let server = Server::start(&[]);
     let kv = connect(&server.endpoint, &plain()).await;
@@ -127,7 +127,7 @@ async fn on_a_full_server_a_job_that_writes_ends_dead_unless_it_snoozes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "needs: redis; run: gate"]
 async fn refused_puts_with_a_ttl_leave_no_leases() {
     let server = Server::start(&[]);
     let kv = connect(&server.endpoint, &plain()).await;

@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "needs: redis; run: gate"]
 async fn a_dropped_call_never_gets_the_reply_of_another() {
     let server = Server::start(&[]);
     let way = server.proxy();
@@ -21,7 +21,7 @@ async fn a_dropped_call_never_gets_the_reply_of_another() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "needs: redis; run: gate"]
 async fn a_write_without_a_reply_is_ambiguous_and_is_not_repeated() {
     let server = Server::start(&[]);
     let way = server.proxy();
@@ -41,7 +41,7 @@ async fn a_write_without_a_reply_is_ambiguous_and_is_not_repeated() {
 
 /// On one thread, the connection's task has seen the reset before the sleep ends.
 #[tokio::test]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "needs: redis; run: gate"]
 async fn a_write_that_was_not_sent_is_safe_to_retry() {
     let server = Server::start(&[]);
     let way = server.proxy();
@@ -54,7 +54,7 @@ async fn a_write_that_was_not_sent_is_safe_to_retry() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "needs: redis; run: gate"]
 async fn a_watch_delivers_what_was_written_while_it_was_cut_off() {
     let server = Server::start(&[]);
     let way = server.proxy();

@@ -12,7 +12,7 @@ pub(super) fn redirect(host: &str, port: u16, target: u16) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "needs: redis; run: gate"]
 async fn of_several_hosts_the_only_primary_is_used() {
     let servers = Redis::start(RedisSetup::default().nodes(2)).unwrap();
     let mut endpoints = servers.endpoints();
@@ -30,7 +30,7 @@ async fn of_several_hosts_the_only_primary_is_used() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "needs: redis; run: gate"]
 async fn a_name_is_resolved_again_after_a_demotion_and_after_a_kill() {
     let servers = [Server::start(&[]), Server::start(&[]), Server::start(&[])];
     let port = servers[0].member.port();
@@ -89,7 +89,7 @@ impl<'a> Migration<'a> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timing: ./test soak redis"]
+#[ignore = "needs: redis; run: soak-timing"]
 async fn calls_watches_and_locks_follow_each_step_of_a_migration() {
     let servers = Redis::start(RedisSetup::default().cluster().nodes(3)).unwrap();
     let endpoint = &servers.endpoints()[2];
@@ -122,7 +122,7 @@ async fn calls_watches_and_locks_follow_each_step_of_a_migration() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timing: ./test soak redis"]
+#[ignore = "needs: redis; run: soak-timing"]
 async fn a_remembered_address_that_leads_to_another_cluster_is_not_used() {
     let [ours, theirs] = [(); 2].map(|()| Redis::start(RedisSetup::default().cluster().nodes(3)).unwrap());
     let store = open(&ours.endpoints()[0], &plain()).await.unwrap();

@@ -15,7 +15,7 @@ async fn delay_left(kv: &Handle) -> Option<Duration> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "needs: redis; run: gate"]
 async fn at_the_first_start_only_locks_and_claims_wait() {
     let server = Server::start(&[]);
     let kv = connect(&server.endpoint, &delayed(LONG)).await;
@@ -37,7 +37,7 @@ async fn at_the_first_start_only_locks_and_claims_wait() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timing: ./test soak redis"]
+#[ignore = "needs: redis; run: soak-timing"]
 async fn an_older_lease_does_not_expire_during_the_delay() {
     let server = Server::start(&[]);
     let kv = connect(&server.endpoint, &delayed(LONG)).await;
@@ -52,7 +52,7 @@ async fn an_older_lease_does_not_expire_during_the_delay() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "needs: redis; run: gate"]
 async fn new_connections_start_no_delay() {
     let server = Server::start(&[]);
     server.add_user("-@dangerous");
@@ -85,7 +85,7 @@ async fn new_connections_start_no_delay() {
 
 /// More threads than cores, so that some are preempted while they queue a request.
 #[tokio::test(flavor = "multi_thread", worker_threads = 32)]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "needs: redis; run: gate"]
 async fn a_read_that_meets_the_end_of_its_connection_is_repeated() {
     let server = Server::start(&[]);
     let way = server.proxy();
@@ -104,7 +104,7 @@ async fn a_read_that_meets_the_end_of_its_connection_is_repeated() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "needs: redis; run: gate"]
 async fn former_clients_that_return_one_by_one_start_one_delay() {
     let server = Server::start(&[&format!("user app on >{} ~kvdb:* +@all -@dangerous", server::PASSWORD)]);
     let mut handles = Vec::new();
@@ -140,7 +140,7 @@ fn ignored_tls_options_of_go_get_a_warning() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "needs: redis; run: gate"]
 async fn a_handle_with_another_delay_warns_and_keeps_the_longer_one() {
     warnings::collect();
     let warnings = || {
@@ -158,7 +158,7 @@ async fn a_handle_with_another_delay_warns_and_keeps_the_longer_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "needs: redis; run: gate"]
 async fn a_newer_layout_is_refused_by_its_number() {
     let server = Server::start(&[]);
     let store = open(&server.endpoint, &plain()).await.unwrap();
@@ -173,7 +173,7 @@ async fn a_newer_layout_is_refused_by_its_number() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "needs: redis; run: gate"]
 async fn only_a_write_creates_a_store_with_create_on_write() {
     let server = Server::start(&[]);
     assert_eq!(*refused(&server.endpoint, &plain().set("create", false)).await.kind(), ErrorKind::StoreNotFound);
@@ -190,7 +190,7 @@ async fn only_a_write_creates_a_store_with_create_on_write() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timing: ./test soak redis"]
+#[ignore = "needs: redis; run: soak-timing"]
 async fn during_the_delay_a_claim_waits_for_a_dead_owner_and_refuses_a_live_one() {
     use kvdb_core::recipes::{OnConflict, PersistentLease, PersistentLeaseOptions};
     let server = Server::start(&[]);

@@ -62,7 +62,7 @@ async fn opens_whole(fixture: &str) {
 }
 
 #[tokio::test]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "needs: redis; run: gate"]
 async fn the_store_of_each_release_opens_whole() {
     for release in RELEASES {
         opens_whole(&std::fs::read_to_string(format!("../../tests/fixtures/released/{release}/redis.hex")).unwrap())
@@ -71,7 +71,7 @@ async fn the_store_of_each_release_opens_whole() {
 }
 
 #[tokio::test]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "needs: redis; run: gate"]
 async fn the_present_code_writes_what_the_fixtures_have() {
     let fixture = written().await;
     opens_whole(&fixture).await;

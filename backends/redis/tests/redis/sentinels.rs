@@ -17,7 +17,7 @@ fn with_sentinels(count: usize) -> Redis {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "needs: redis; run: gate"]
 async fn a_lone_sentinel_without_a_quorum_confirms_no_lease() {
     let servers = with_sentinels(1);
     let endpoint = &servers.sentinels.endpoints()[0];
@@ -36,7 +36,7 @@ async fn a_lone_sentinel_without_a_quorum_confirms_no_lease() {
 /// A peer that no longer monitors the primary answers pings, but sends no hello message. It looks the same to a Sentinel in TILT
 /// mode, and just after a partition.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "needs: redis; run: gate"]
 async fn a_sentinel_confirms_leases_only_with_hello_messages_of_a_majority() {
     let servers = with_sentinels(3);
     let sentinels = &servers.sentinels;
@@ -63,7 +63,7 @@ async fn a_sentinel_confirms_leases_only_with_hello_messages_of_a_majority() {
 
 /// Prints how long a partitioned Sentinel in TILT mode, in which it flags no peer as down, still confirms its primary.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timing: ./test soak redis"]
+#[ignore = "needs: redis; run: soak-timing"]
 async fn a_partitioned_sentinel_in_tilt_mode_stops_confirming_leases() {
     let servers = with_sentinels(3);
     let sentinels = &servers.sentinels;
@@ -86,7 +86,7 @@ async fn a_partitioned_sentinel_in_tilt_mode_stops_confirming_leases() {
 
 /// Prints how long a partitioned Sentinel still confirms its primary. A second deployment stands for the majority.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timing: ./test soak redis"]
+#[ignore = "needs: redis; run: soak-timing"]
 async fn a_handle_leaves_a_partitioned_sentinel_for_another_address_of_its_name() {
     let sides = [with_sentinels(3), with_sentinels(1)];
     let ports = sides.each_ref().map(|side| side.sentinels.member(0).unwrap().port());
@@ -104,7 +104,7 @@ async fn a_handle_leaves_a_partitioned_sentinel_for_another_address_of_its_name(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "needs: redis; run: gate"]
 async fn the_advised_permissions_work_at_a_sentinel() {
     let servers = with_sentinels(1);
     let endpoint = &servers.sentinels.endpoints()[0];
@@ -119,7 +119,7 @@ async fn the_advised_permissions_work_at_a_sentinel() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "needs: redis; run: gate"]
 async fn an_announced_primary_that_cannot_be_reached_is_named() {
     let servers = with_sentinels(1);
     let primary = servers.member(0).unwrap();

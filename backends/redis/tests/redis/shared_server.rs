@@ -15,7 +15,7 @@ fn directory(name: &str) -> Span {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "needs: redis; run: gate"]
 async fn the_history_stays_within_its_bytes() {
     let server = Server::start(&[]);
     let kv = connect(&server.endpoint, &plain()).await;
@@ -33,7 +33,7 @@ async fn the_history_stays_within_its_bytes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "needs: redis; run: gate"]
 async fn a_policy_that_can_evict_the_store_is_refused() {
     let server = Server::start(&["maxmemory 100mb"]);
     for policy in ["allkeys-lru", "allkeys-lfu", "allkeys-random"] {
@@ -53,7 +53,7 @@ async fn a_policy_that_can_evict_the_store_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "needs: redis; run: gate"]
 async fn a_missing_part_of_the_store_is_an_error() {
     let server = Server::start(&[]);
     for name in PARTS {
@@ -80,7 +80,7 @@ async fn a_missing_part_of_the_store_is_an_error() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "needs: redis; run: gate"]
 async fn a_full_server_refuses_puts_and_still_renews_releases_and_deletes() {
     let server = Server::start(&[]);
     let kv = connect(&server.endpoint, &plain()).await;
@@ -129,7 +129,7 @@ async fn occupy(server: &Server, command: &mut redis::Cmd, code: &str) -> redis:
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "needs: redis; run: gate"]
 async fn refusals_of_the_server_are_safe_to_retry_and_name_their_cause() {
     let server = Server::start(&["enable-debug-command yes", "loading-process-events-interval-bytes 1024"]);
     let store = open(&server.endpoint, &plain()).await.unwrap();
@@ -165,7 +165,7 @@ async fn refusals_of_the_server_are_safe_to_retry_and_name_their_cause() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "needs: redis; run: gate"]
 async fn a_missing_right_is_refused_before_anything_is_written() {
     let server = Server::start(&[]);
     for exists in [false, true] {
@@ -184,7 +184,7 @@ async fn a_missing_right_is_refused_before_anything_is_written() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "needs: redis; run: gate"]
 async fn a_transaction_that_fails_half_way_leaves_nothing() {
     let server = Server::start(&[]);
     let kv = connect(&server.endpoint, &plain()).await;
@@ -231,7 +231,7 @@ async fn a_transaction_that_fails_half_way_leaves_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "needs: redis; run: gate"]
 async fn a_list_of_many_pages_shows_one_revision_beside_a_writer() {
     const KEYS: usize = 4000;
     let server = Server::start(&[]);
@@ -271,7 +271,7 @@ async fn a_list_of_many_pages_shows_one_revision_beside_a_writer() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "needs: redis; run: gate"]
 async fn a_handle_has_one_connection_and_one_more_for_all_its_watches() {
     let server = Server::start(&[]);
     let way = server.proxy();
@@ -289,7 +289,7 @@ async fn a_handle_has_one_connection_and_one_more_for_all_its_watches() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "needs: redis; run: gate"]
 async fn nested_transactions_with_too_many_writes_fail_without_a_change() {
     use kvdb_core::{ErrorKind, KeyRange, NativeOp, NativeTxn, Scan};
     const MOST_CHANGES: usize = 2_665;

@@ -31,7 +31,7 @@ fn report(server: &Server, step: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "needs: redis; run: gate"]
 async fn the_largest_calls_work() {
     let is_measured = std::env::var_os("KVDB_SLOWLOG").is_some();
     let keys = if is_measured { 100_000 } else { 1000 };

@@ -13,7 +13,7 @@ pub(super) fn user(name: &str, password: &str) -> ZooKeeperConfig {
 }
 
 #[tokio::test]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn every_node_of_a_user_is_the_users_alone() {
     let store = open_at(&server().endpoints(), &user("me", "hunter2")).await;
     let prefix = prefix();
@@ -56,7 +56,7 @@ async fn every_node_of_a_user_is_the_users_alone() {
 }
 
 #[tokio::test]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn a_key_that_was_refused_does_not_keep_its_lease_alive() {
     let (me, you) = (user("me", "hunter2"), user("you", "hunter3"));
     let (me, you) = (open_at(&server().endpoints(), &me).await, open_at(&server().endpoints(), &you).await);
@@ -71,7 +71,7 @@ async fn a_key_that_was_refused_does_not_keep_its_lease_alive() {
 }
 
 #[tokio::test]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn certificates_are_asked_for_and_shown() {
     let own = ZooKeeper::start(ZooKeeperSetup::default().tls(Tls::Mutual)).unwrap();
     let (certs, endpoints) = (own.certs().unwrap(), own.endpoints());
@@ -105,7 +105,7 @@ async fn certificates_are_asked_for_and_shown() {
 }
 
 #[tokio::test]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn a_server_whose_certificate_has_expired_is_refused() {
     let own = ZooKeeper::start(ZooKeeperSetup::default().tls(Tls::Server).expired_server()).unwrap();
     let config = ZooKeeperConfig { ca_file: Some(own.certs().unwrap().ca()), ..patient() };
@@ -117,7 +117,7 @@ async fn a_server_whose_certificate_has_expired_is_refused() {
 const ADDRESS: &str = "KVDB_TEST_ZOOKEEPER_WITH_TLS";
 
 #[tokio::test]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn without_ca_file_the_authorities_of_the_system_are_trusted() {
     if let Ok(address) = std::env::var(ADDRESS) {
         let store = open_at(&[address], &patient()).await;
@@ -139,7 +139,7 @@ async fn without_ca_file_the_authorities_of_the_system_are_trusted() {
 }
 
 #[tokio::test]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn renewed_certificates_are_used_after_the_connection_breaks() {
     // Each server has its own CA, so neither side of the new one accepts the old files.
     let [old, new] = [0, 1].map(|_| ZooKeeper::start(ZooKeeperSetup::default().tls(Tls::Mutual)).unwrap());

@@ -20,7 +20,7 @@ const STORE: Store = Store {
     start: || ZooKeeper::start(ZooKeeperSetup::default()).unwrap().cluster,
 };
 
-kvdb_test_helpers::silence_tests!(STORE);
+kvdb_test_helpers::silence_tests!(STORE, "needs: zookeeper; run: soak-timing");
 
 async fn start(setup: ZooKeeperSetup) -> (ZooKeeper, Neighbour, ZooKeeperBackend) {
     let own = ZooKeeper::start(setup).unwrap();
@@ -34,7 +34,7 @@ fn key(n: usize) -> Key {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "flood, run by ./test deployments"]
+#[ignore = "needs: zookeeper; run: soak-floods"]
 async fn an_ensemble_survives_the_end_of_a_client_with_25000_leased_keys() {
     let (own, neighbour, store) = start(ZooKeeperSetup::default().nodes(3).config("syncLimit=20")).await;
     for part in 0..50 {
@@ -50,7 +50,7 @@ async fn an_ensemble_survives_the_end_of_a_client_with_25000_leased_keys() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "flood, run by ./test deployments"]
+#[ignore = "needs: zookeeper; run: soak-floods"]
 async fn a_list_of_225_megabytes_is_read_in_parts() {
     let (own, neighbour, store) = start(ZooKeeperSetup::default()).await;
     // On a busy machine the server can pause for seconds while it grows.
@@ -66,7 +66,7 @@ async fn a_list_of_225_megabytes_is_read_in_parts() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "flood, run by ./test deployments"]
+#[ignore = "needs: zookeeper; run: soak-floods"]
 async fn bursts_of_calls_wait_in_the_client() {
     let (_own, neighbour, store) = start(ZooKeeperSetup::default()).await;
     for value in ["1", "2"] {
@@ -82,7 +82,7 @@ async fn bursts_of_calls_wait_in_the_client() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "flood, run by ./test deployments"]
+#[ignore = "needs: zookeeper; run: soak-floods"]
 async fn watches_with_two_megabytes_of_paths_continue_on_a_new_connection() {
     let (own, neighbour, writer) = start(ZooKeeperSetup::default()).await;
     let proxy = Proxy::start(own.member(0).unwrap().port()).unwrap();
@@ -99,19 +99,19 @@ async fn watches_with_two_megabytes_of_paths_continue_on_a_new_connection() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "run by ./test deployments"]
+#[ignore = "needs: zookeeper; run: soak-timing"]
 async fn a_frozen_follower_is_left_if_each_server_is_named() {
     unhealthy_follower::calls_watches_and_locks_go_on(Naming::EachServer, Sickness::Frozen).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "run by ./test deployments"]
+#[ignore = "needs: zookeeper; run: soak-timing"]
 async fn a_frozen_follower_is_left_if_the_servers_have_one_name() {
     unhealthy_follower::calls_watches_and_locks_go_on(Naming::OneName, Sickness::Frozen).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "run by ./test deployments"]
+#[ignore = "needs: zookeeper; run: soak-timing"]
 async fn a_follower_that_does_not_serve_is_left_if_the_servers_have_one_name() {
     unhealthy_follower::calls_watches_and_locks_go_on(Naming::OneName, Sickness::NotServing).await;
 }
@@ -127,7 +127,7 @@ fn replace(directory: &Path, by: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "run by ./test deployments"]
+#[ignore = "needs: zookeeper; run: soak-timing"]
 async fn members_with_a_static_client_port_and_the_stock_whitelist_are_found() {
     let own = ZooKeeper::start(ZooKeeperSetup::default().nodes(3).config("syncLimit=20")).unwrap();
     for member in own.members() {
@@ -150,7 +150,7 @@ async fn members_with_a_static_client_port_and_the_stock_whitelist_are_found() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "run by ./test deployments"]
+#[ignore = "needs: zookeeper; run: soak-timing"]
 async fn a_restored_server_gives_a_gap_and_then_every_change() {
     let own = ZooKeeper::start(ZooKeeperSetup::default()).unwrap();
     let (member, backup) = (own.member(0).unwrap(), tempfile::tempdir().unwrap());
@@ -177,7 +177,7 @@ async fn a_restored_server_gives_a_gap_and_then_every_change() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "run by ./test deployments"]
+#[ignore = "needs: zookeeper; run: soak-timing"]
 async fn a_restored_server_that_repeats_a_zxid_with_another_value_gives_a_gap() {
     let [own, other] = [(); 2].map(|()| ZooKeeper::start(ZooKeeperSetup::default()).unwrap());
     for (server, value, later) in [(&own, b"1", 0), (&other, b"2", 100)] {

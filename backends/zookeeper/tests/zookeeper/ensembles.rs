@@ -12,7 +12,7 @@ pub(super) async fn members(store: &ZooKeeperBackend) -> Vec<kvdb_core::MemberIn
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timing: ./test soak zookeeper"]
+#[ignore = "needs: zookeeper; run: soak-timing"]
 async fn an_ensemble_loses_its_leader_and_goes_on() {
     let own = ZooKeeper::start(ZooKeeperSetup::default().nodes(3)).unwrap();
     let store = open_at(&own.endpoints(), &ZooKeeperConfig::default()).await;
@@ -38,7 +38,7 @@ async fn an_ensemble_loses_its_leader_and_goes_on() {
 /// A leader that replies to a read by itself can miss a write that a follower has acknowledged. That is rare, so this
 /// tests the cause: the leader must not reply while its followers are paused.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timing: ./test soak zookeeper"]
+#[ignore = "needs: zookeeper; run: soak-timing"]
 async fn reads_and_keep_alives_at_the_leader_wait_for_the_quorum() {
     // The leader does not give up its followers during the test.
     let own = ZooKeeper::start(ZooKeeperSetup::default().nodes(3).config("syncLimit=240")).unwrap();
@@ -64,7 +64,7 @@ async fn reads_and_keep_alives_at_the_leader_wait_for_the_quorum() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn a_dead_and_a_stopped_server_are_passed_over() {
     let (stopped, silent) = proxy();
     stopped.stall();
@@ -89,7 +89,7 @@ async fn a_dead_and_a_stopped_server_are_passed_over() {
 }
 
 #[tokio::test]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn a_server_reports_its_version_and_takes_no_other_administration() {
     let endpoint = server().endpoints().remove(0);
     let version = (kvdb_zookeeper::FACTORY.version)(endpoint.clone(), Options::new().timeout(SOON)).await.unwrap();

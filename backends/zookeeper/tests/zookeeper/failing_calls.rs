@@ -6,7 +6,7 @@ use kvdb_core::{Capabilities, Kvdb, KvdbExt, Options, Retry};
 use std::sync::Arc;
 
 #[tokio::test]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn a_large_value_and_a_ttl_are_refused_and_nothing_is_sent() {
     let (proxy, address) = proxy();
     let store = Arc::new(open_at(&[address], &ZooKeeperConfig::default()).await);
@@ -26,7 +26,7 @@ async fn a_large_value_and_a_ttl_are_refused_and_nothing_is_sent() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn a_server_that_takes_no_more_connections_is_unavailable_and_harms_no_session_that_is() {
     const CONNECTIONS: usize = 4;
     let own =
@@ -57,7 +57,7 @@ async fn a_server_that_takes_no_more_connections_is_unavailable_and_harms_no_ses
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn a_half_open_connection_is_left_for_a_new_one() {
     let (proxy, address) = proxy();
     let store = open_at(&[address], &ZooKeeperConfig::default()).await;

@@ -4,7 +4,7 @@ use super::*;
 use zookeeper::{Acls, CreateMode};
 
 #[tokio::test]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn znodes_of_others_are_no_keys_and_may_be_directories() {
     let (store, stranger) = (open().await, stranger().await);
     let prefix = prefix();
@@ -31,7 +31,7 @@ async fn znodes_of_others_are_no_keys_and_may_be_directories() {
 }
 
 #[tokio::test]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn what_is_in_the_way_is_a_typed_error() {
     let (store, stranger) = (open().await, stranger().await);
     let prefix = prefix();
@@ -50,7 +50,7 @@ async fn what_is_in_the_way_is_a_typed_error() {
 }
 
 #[tokio::test]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn empty_directories_go_away_and_generations_stay() {
     let (store, stranger) = (open().await, stranger().await);
     let prefix = prefix();

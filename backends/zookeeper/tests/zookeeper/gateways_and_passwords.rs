@@ -33,7 +33,7 @@ async fn the_reply_of_a_gateway_sets_no_limits() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn the_reply_of_a_gateway_is_an_outage_for_an_open_handle() {
     let own = ZooKeeper::start(ZooKeeperSetup::default().tls(Tls::Server)).unwrap();
     let config = ZooKeeperConfig { ca_file: Some(own.certs().unwrap().ca()), ..patient() };
@@ -50,7 +50,7 @@ async fn the_reply_of_a_gateway_is_an_outage_for_an_open_handle() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn the_password_file_is_read_again_after_a_refusal() {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, "old").unwrap();

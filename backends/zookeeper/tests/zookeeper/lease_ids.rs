@@ -139,7 +139,7 @@ impl Fixture {
 }
 
 #[tokio::test]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn a_read_that_overtakes_the_reply_to_a_put_reports_its_lease() {
     let test = Fixture::new(Layout::Native).await;
     let mut feed = watch(&test.store, test.range.clone(), None).await;
@@ -157,7 +157,7 @@ async fn a_read_that_overtakes_the_reply_to_a_put_reports_its_lease() {
 }
 
 #[tokio::test]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn a_late_read_reports_the_lease_that_the_key_had() {
     let test = Fixture::new(Layout::Native).await;
     test.put(&test.first).await;
@@ -175,7 +175,7 @@ async fn a_late_read_reports_the_lease_that_the_key_had() {
 }
 
 #[tokio::test]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn a_rejected_put_never_gives_the_key_its_lease() {
     let test = Fixture::new(Layout::Native).await;
     let absent = || vec![Guard::Absent(test.key.clone())];
@@ -194,7 +194,7 @@ async fn a_rejected_put_never_gives_the_key_its_lease() {
 }
 
 #[tokio::test]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn a_put_whose_reply_is_lost_has_its_lease() {
     let test = Fixture::new(Layout::Native).await;
     test.lose_put(vec![], &test.first).await;
@@ -206,7 +206,7 @@ async fn a_put_whose_reply_is_lost_has_its_lease() {
 }
 
 #[tokio::test]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn a_key_that_was_moved_without_a_reply_ends_with_its_new_lease() {
     for ends_with_new_lease in [false, true] {
         let test = Fixture::new(Layout::Native).await;
@@ -219,7 +219,7 @@ async fn a_key_that_was_moved_without_a_reply_ends_with_its_new_lease() {
 
 /// The plain layout keeps a znode ephemeral if it seems to belong to another program.
 #[tokio::test]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn a_put_without_a_lease_detaches_a_key_whose_reply_was_lost() {
     let test = Fixture::new(Layout::Plain).await;
     test.lose_put(vec![], &test.first).await;

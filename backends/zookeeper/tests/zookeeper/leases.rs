@@ -8,7 +8,7 @@ const TTL: Duration = Duration::from_secs(1);
 const LASTING: Duration = Duration::from_secs(5);
 
 #[tokio::test]
-#[ignore = "timing: ./test soak zookeeper"]
+#[ignore = "needs: zookeeper; run: soak-timing"]
 async fn a_lease_ends_at_its_deadline_though_its_session_lives() {
     let store = open().await;
     let prefix = prefix();
@@ -43,7 +43,7 @@ async fn a_lease_ends_at_its_deadline_though_its_session_lives() {
 }
 
 #[tokio::test]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn leases_of_one_ttl_share_a_session_and_others_have_their_own() {
     let own = ZooKeeper::start(ZooKeeperSetup::default()).unwrap();
     let store = open_at(&own.endpoints(), &ZooKeeperConfig::default()).await;
@@ -64,7 +64,7 @@ async fn leases_of_one_ttl_share_a_session_and_others_have_their_own() {
 }
 
 #[tokio::test]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn a_put_moves_a_key_from_lease_to_lease_and_to_none() {
     let store = open().await;
     let key = Key::from(format!("{}k", prefix()));
@@ -89,7 +89,7 @@ async fn a_put_moves_a_key_from_lease_to_lease_and_to_none() {
 }
 
 #[tokio::test]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn a_ttl_that_would_be_clamped_is_refused_with_the_bounds() {
     let store = open().await;
     let bounds = ErrorKind::TtlNotSupported { min: TTL, max: Some(Duration::from_secs(40)) };
@@ -105,7 +105,7 @@ async fn a_ttl_that_would_be_clamped_is_refused_with_the_bounds() {
 }
 
 #[tokio::test]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn a_lease_is_its_handles_own() {
     let (store, other) = (open().await, open().await);
     let (lease, _) = store.grant(Duration::from_secs(30)).await.unwrap();
@@ -121,7 +121,7 @@ async fn a_lease_is_its_handles_own() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn a_lease_whose_session_expires_is_gone_with_its_keys() {
     let (proxy, address) = proxy();
     let store = open_at(&[address], &ZooKeeperConfig::default()).await;
@@ -143,7 +143,7 @@ async fn a_lease_whose_session_expires_is_gone_with_its_keys() {
 
 /// On a busy machine a keep-alive can be late, so that the lease expires just before the handle is closed.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timing: ./test soak zookeeper"]
+#[ignore = "needs: zookeeper; run: soak-timing"]
 async fn the_keys_of_a_lease_are_gone_after_revoke_and_close_though_its_deadline_had_passed() {
     for close in [false, true] {
         let (proxy, address) = proxy();
@@ -173,7 +173,7 @@ async fn the_keys_of_a_lease_are_gone_after_revoke_and_close_though_its_deadline
 
 /// A follower that has lost its leader still replies to reads for some ticks. Meanwhile its leader may expire the session.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timing: ./test soak zookeeper"]
+#[ignore = "needs: zookeeper; run: soak-timing"]
 async fn a_server_without_a_leader_keeps_no_lease_alive() {
     let own = ZooKeeper::start(ZooKeeperSetup::default().nodes(3)).unwrap();
     let leader = own.leader().unwrap();
@@ -191,7 +191,7 @@ async fn a_server_without_a_leader_keeps_no_lease_alive() {
 
 /// Both leases have one session, so the owner of the znode does not show whose it is.
 #[tokio::test]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn the_end_of_a_lease_spares_a_key_that_another_lease_writes_meanwhile() {
     let store = open().await;
     let (prefix, ttl) = (prefix(), Duration::from_secs(20));

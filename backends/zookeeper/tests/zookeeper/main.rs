@@ -95,7 +95,7 @@ fn patient() -> ZooKeeperConfig {
 }
 
 #[tokio::test]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn a_closed_handle_ends_its_feeds_and_refuses_calls() {
     check_close(&open().await).await;
 }

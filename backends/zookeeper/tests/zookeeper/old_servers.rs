@@ -5,7 +5,7 @@ use kvdb_core::{Event, Kvdb, KvdbExt, Options};
 use std::sync::Arc;
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper, zookeeper-3.8; run: gate"]
 async fn zookeeper_3_8_serves_both_layouts() {
     let own = ZooKeeper::start(ZooKeeperSetup::default().version_3_8()).unwrap();
     for layout in [Layout::Native, Layout::Plain] {
@@ -41,7 +41,7 @@ async fn zookeeper_3_8_serves_both_layouts() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper, zookeeper-3.8; run: gate"]
 async fn zookeeper_3_8_reports_the_last_state_of_every_key_however_much_is_written() {
     let own = ZooKeeper::start(ZooKeeperSetup::default().version_3_8()).unwrap();
     let store = open_at(&own.endpoints(), &ZooKeeperConfig::default()).await;

@@ -37,7 +37,7 @@ async fn refusal(server: &ZooKeeper, options: Options, kind: ErrorKind) -> Strin
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn a_user_of_sasl_writes_watches_and_holds_leases_on_private_znodes() {
     let (store, prefix) = (connect(tuned(), ann("hunter2")).await.unwrap(), prefix());
     let key = Key::from(format!("{prefix}k"));
@@ -52,7 +52,7 @@ async fn a_user_of_sasl_writes_watches_and_holds_leases_on_private_znodes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn a_refused_login_names_its_cause() {
     for (server, options, cause) in [
         (tuned(), Options::new(), "`auth_scheme=sasl`"),
@@ -66,7 +66,7 @@ async fn a_refused_login_names_its_cause() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn sasl_reads_the_file_again_when_its_password_is_refused() {
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(&file, "old").unwrap();
@@ -77,7 +77,7 @@ async fn sasl_reads_the_file_again_when_its_password_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn invalid_options_are_refused_by_name() {
     let version_1 = Options::new()
         .set("transport_scheme", "https")
@@ -98,7 +98,7 @@ async fn invalid_options_are_refused_by_name() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn values_grow_with_max_request_bytes() {
     let usual = connect(tuned(), ann("hunter2")).await.unwrap();
     let raised = connect(tuned(), ann("hunter2").set("max_request_bytes", "0x400000")).await.unwrap();
@@ -115,7 +115,7 @@ async fn values_grow_with_max_request_bytes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn a_password_file_with_a_byte_order_mark_shares_its_znodes_with_a_release() {
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(&file, "\u{feff}example\r\n").unwrap();
@@ -137,7 +137,7 @@ mod deployments {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "run by ./test deployments"]
+    #[ignore = "needs: zookeeper; run: soak-timing"]
     async fn a_self_signed_server_is_accepted_once_it_is_made_as_the_error_advises() {
         let directory = tempfile::tempdir().unwrap();
         let read = |name: &str| fs::read_to_string(format!("{CERTIFICATES}/{name}")).unwrap();

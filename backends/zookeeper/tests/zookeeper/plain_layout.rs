@@ -40,7 +40,7 @@ async fn tree(stranger: &Client, domain: &str) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn zkcli_and_kvdb_see_the_same_data() {
     let (domain, kv) = plain().await;
     let shell = |commands: Vec<String>| async move {
@@ -63,7 +63,7 @@ async fn zkcli_and_kvdb_see_the_same_data() {
 }
 
 #[tokio::test]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn every_znode_is_a_key_and_lists_leave_out_empty_parents() {
     let ((domain, kv), stranger) = (plain().await, stranger().await);
     // This is how the Go libraries write: parents without data, then the key without data, then its data.
@@ -87,7 +87,7 @@ async fn every_znode_is_a_key_and_lists_leave_out_empty_parents() {
 }
 
 #[tokio::test]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn writes_leave_nothing_but_their_keys_and_parents() {
     let ((domain, kv), stranger) = (plain().await, stranger().await);
     let made = kv.create("a/b/k", "1").await.unwrap();
@@ -122,7 +122,7 @@ async fn writes_leave_nothing_but_their_keys_and_parents() {
 }
 
 #[tokio::test]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn a_key_with_children_goes_after_them() {
     let ((domain, kv), stranger) = (plain().await, stranger().await);
     for key in ["a", "a/b/c/d", "a/b/e"] {
@@ -145,7 +145,7 @@ async fn a_key_with_children_goes_after_them() {
 }
 
 #[tokio::test]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn what_another_program_announces_goes_away_with_it() {
     let ((domain, kv), stranger) = (plain().await, stranger().await);
     kv.put("ids/seen", "1").await.unwrap();
@@ -167,7 +167,7 @@ async fn what_another_program_announces_goes_away_with_it() {
 }
 
 #[tokio::test]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn what_a_znode_cannot_be_is_refused_with_the_reason() {
     let (_, kv) = plain().await;
     let lease = kv.lease(Duration::from_secs(20)).await.unwrap().id;
@@ -188,7 +188,7 @@ async fn what_a_znode_cannot_be_is_refused_with_the_reason() {
 }
 
 #[tokio::test]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn a_watch_shows_what_lists_show() {
     let ((domain, kv), stranger) = (plain().await, stranger().await);
     let mut watch = kv.watch_tree("").await.unwrap();
@@ -218,7 +218,7 @@ async fn a_watch_shows_what_lists_show() {
 }
 
 #[tokio::test]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn locks_are_shared_with_the_native_layout_and_hidden() {
     let (domain, kv) = plain().await;
     let native = handle(Layout::Native, &domain).await;
@@ -236,7 +236,7 @@ async fn locks_are_shared_with_the_native_layout_and_hidden() {
 }
 
 #[tokio::test]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn the_rights_of_znodes_hold() {
     // This test needs a server of its own, because other tests list everything.
     let own = ZooKeeper::start(ZooKeeperSetup::default()).unwrap();

@@ -81,7 +81,7 @@ async fn write_guarded(store: &ZooKeeperBackend, key: &Key) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn a_guarded_write_never_meets_another_incarnation() {
     let key = Key::from(format!("{}k", prefix()));
     let (proxy, address) = proxy();
@@ -93,7 +93,7 @@ async fn a_guarded_write_never_meets_another_incarnation() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn a_guarded_write_of_the_plain_layout_never_meets_what_other_programs_recreated() {
     let key = Key::from(format!("{}k", prefix()));
     let (proxy, address) = proxy();
@@ -107,7 +107,7 @@ async fn a_guarded_write_of_the_plain_layout_never_meets_what_other_programs_rec
 
 /// Shows why the generation nodes are needed: the version of a znode starts again when it is created again.
 #[tokio::test]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn a_condition_on_a_version_alone_meets_another_incarnation() {
     let (client, path) = (stranger().await, format!("/{}", prefix().trim_end_matches('/')));
     let mode = CreateMode::Persistent.with_acls(Acls::anyone_all());
@@ -119,7 +119,7 @@ async fn a_condition_on_a_version_alone_meets_another_incarnation() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn a_create_that_is_raced_has_one_winner() {
     let prefix = prefix();
     let stores = [open().await, open().await, open().await];
@@ -142,7 +142,7 @@ fn whole(state: &BTreeMap<String, String>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn lists_and_watches_never_show_a_partial_transaction() {
     let prefix = prefix();
     let range = KeyRange::prefix(format!("{prefix}set/").as_bytes());

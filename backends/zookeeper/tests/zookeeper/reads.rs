@@ -10,7 +10,7 @@ fn read(consistency: Consistency) -> Read {
 }
 
 #[tokio::test]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn any_bytes_are_a_key_and_come_back_in_byte_order() {
     // It lists the root, where other tests create private znodes.
     let own = ZooKeeper::start(ZooKeeperSetup::default()).unwrap();
@@ -62,7 +62,7 @@ async fn names_of(store: &ZooKeeperBackend) -> Vec<String> {
 }
 
 #[tokio::test]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn a_range_is_cut_where_it_says() {
     use std::ops::Bound;
     let store = open().await;
@@ -88,7 +88,7 @@ async fn a_range_is_cut_where_it_says() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn a_range_that_no_request_holds_is_listed_at_one_revision() {
     let store = open().await;
     let prefix = prefix();
@@ -119,7 +119,7 @@ async fn a_range_that_no_request_holds_is_listed_at_one_revision() {
 }
 
 #[tokio::test]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn every_kind_of_read_shows_what_the_handle_wrote() {
     let store = open().await;
     let (other, key) = (open().await, Key::from(format!("{}k", prefix())));
@@ -143,7 +143,7 @@ async fn every_kind_of_read_shows_what_the_handle_wrote() {
 
 /// A leader that was replaced and does not know it still replies to reads for some ticks, but cannot write.
 #[tokio::test]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn a_commit_that_writes_nothing_does_not_return_stale_data() {
     let (store, barrier) = (open().await, stranger().await);
     let prefix = prefix();
@@ -164,7 +164,7 @@ async fn a_commit_that_writes_nothing_does_not_return_stale_data() {
 }
 
 #[tokio::test]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn at_a_single_server_a_read_is_a_sync_and_a_read_and_nothing_else() {
     let (proxy, address) = proxy();
     let store = open_at(&[address], &ZooKeeperConfig::default()).await;
@@ -185,7 +185,7 @@ async fn at_a_single_server_a_read_is_a_sync_and_a_read_and_nothing_else() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn keys_that_are_read_together_are_from_one_revision() {
     let (store, writer) = (open().await, open().await);
     let prefix = prefix();
@@ -214,7 +214,7 @@ async fn keys_that_are_read_together_are_from_one_revision() {
 }
 
 #[tokio::test]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn what_a_handle_wrote_is_in_what_another_reads_together() {
     let (store, other) = (open().await, open().await);
     let prefix = prefix();

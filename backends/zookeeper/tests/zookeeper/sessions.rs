@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timing: ./test soak zookeeper"]
+#[ignore = "needs: zookeeper; run: soak-timing"]
 async fn an_expired_session_is_recreated_once_for_all_callers() {
     let own = ZooKeeper::start(ZooKeeperSetup::default().client_proxy()).unwrap();
     let config = ZooKeeperConfig { session_timeout: Duration::from_secs(5), ..ZooKeeperConfig::default() };
@@ -26,7 +26,7 @@ async fn an_expired_session_is_recreated_once_for_all_callers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timing: ./test soak zookeeper"]
+#[ignore = "needs: zookeeper; run: soak-timing"]
 async fn a_stopped_server_hangs_no_call() {
     let (proxy, address) = proxy();
     let second = Duration::from_secs(1);

@@ -57,7 +57,7 @@ async fn apps(rights: Permission) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn rights_on_the_own_path_are_enough() {
     let neighbour = Neighbour::on(stock()).await;
     for rights in [Permission::ALL, Permission::READ, Permission::NONE] {
@@ -93,7 +93,7 @@ async fn rights_on_the_own_path_are_enough() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn a_condition_of_such_a_user_holds_while_key_and_directory_are_recreated() {
     let apps = apps(Permission::NONE).await;
     let proxy = Proxy::start(stock().member(0).unwrap().port()).unwrap();
@@ -132,7 +132,7 @@ async fn a_condition_of_such_a_user_holds_while_key_and_directory_are_recreated(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn concurrent_writes_of_such_a_user_succeed_and_leave_only_their_keys() {
     let apps = apps(Permission::NONE).await;
     let store = open_at(&stock().endpoints(), &user("bob", "pw")).await;
@@ -144,7 +144,7 @@ async fn concurrent_writes_of_such_a_user_succeed_and_leave_only_their_keys() {
 }
 
 #[tokio::test]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn reads_create_nothing_and_need_only_the_right_to_read() {
     let (store, other) = (open_at(&stock().endpoints(), &ZooKeeperConfig::default()).await, client_of("x").await);
     for rights in [Permission::ALL, Permission::READ] {
@@ -163,7 +163,7 @@ async fn reads_create_nothing_and_need_only_the_right_to_read() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn a_handle_leaves_connections_to_others_and_a_full_server_names_its_setting() {
     let own = ZooKeeper::start(ZooKeeperSetup::default()).unwrap();
     let neighbour = Neighbour::on(&own).await;
@@ -188,7 +188,7 @@ async fn a_handle_leaves_connections_to_others_and_a_full_server_names_its_setti
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn the_paths_of_a_session_are_bounded_and_deleted_keys_make_room() {
     let store = open_at(&stock().endpoints(), &ZooKeeperConfig::default()).await;
     let (neighbour, prefix) = (Neighbour::on(stock()).await, prefix());

@@ -4,7 +4,7 @@
 use super::*;
 
 #[tokio::test]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn a_transaction_is_one_batch_and_deletions_come_last() {
     let store = open().await;
     let prefix = prefix();
@@ -26,7 +26,7 @@ async fn a_transaction_is_one_batch_and_deletions_come_last() {
 }
 
 #[tokio::test]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn a_key_that_is_not_there_yet_can_be_watched() {
     let store = open().await;
     let key = Key::from(format!("{}a/b/k", prefix()));
@@ -88,7 +88,7 @@ impl Absence {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn changes_during_a_broken_connection_are_delivered_in_one_batch() {
     let (proxy, address) = proxy();
     let store = open_at(&[address], &ZooKeeperConfig::default()).await;
@@ -101,7 +101,7 @@ async fn changes_during_a_broken_connection_are_delivered_in_one_batch() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn changes_until_the_session_has_expired_are_delivered_in_one_batch_by_the_next_session() {
     let (proxy, address) = proxy();
     let second = Duration::from_secs(1);
@@ -136,7 +136,7 @@ async fn changes_until_the_session_has_expired_are_delivered_in_one_batch_by_the
 }
 
 #[tokio::test]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn the_past_is_granted_only_if_nothing_has_changed_since() {
     let store = open().await;
     let prefix = prefix();
@@ -164,7 +164,7 @@ async fn the_past_is_granted_only_if_nothing_has_changed_since() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn a_reader_that_stops_gets_the_last_state_of_every_key() {
     let store = open().await;
     let prefix = prefix();

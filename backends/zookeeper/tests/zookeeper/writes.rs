@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn guards_hold_or_nothing_is_written() {
     let store = open().await;
     let prefix = prefix();
@@ -38,7 +38,7 @@ async fn guards_hold_or_nothing_is_written() {
 }
 
 #[tokio::test]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn a_batch_is_one_revision() {
     let store = open().await;
     let prefix = prefix();
@@ -54,7 +54,7 @@ async fn a_batch_is_one_revision() {
 }
 
 #[tokio::test]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn a_value_at_the_limit_is_taken_and_one_above_is_refused_before_it_is_sent() {
     let store = open().await;
     let limits = store.limits();
@@ -74,7 +74,7 @@ async fn a_value_at_the_limit_is_taken_and_one_above_is_refused_before_it_is_sen
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn a_write_whose_reply_is_lost_is_ambiguous_and_a_read_is_safe() {
     let (proxy, address) = proxy();
     let store = open_at(&[address], &ZooKeeperConfig::default()).await;
@@ -98,7 +98,7 @@ async fn a_write_whose_reply_is_lost_is_ambiguous_and_a_read_is_safe() {
 }
 
 #[tokio::test]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn a_refused_write_leaves_no_parent() {
     let store = open().await;
     let prefix = prefix();
@@ -115,7 +115,7 @@ async fn a_refused_write_leaves_no_parent() {
 }
 
 #[tokio::test]
-#[ignore = "needs ZooKeeper: ./test zookeeper"]
+#[ignore = "needs: zookeeper; run: gate"]
 async fn a_write_succeeds_although_the_server_removes_empty_parents_faster() {
     let own = ZooKeeper::start(ZooKeeperSetup::default().container_check_ms(10).client_proxy()).unwrap();
     let store = open_at(&own.endpoints(), &patient()).await;

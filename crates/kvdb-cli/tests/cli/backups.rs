@@ -58,7 +58,7 @@ fn only_a_write_applies_the_limits_of_the_history() {
 }
 
 #[test]
-#[ignore = "needs a server: ./test command"]
+#[ignore = "needs: servers; run: gate"]
 fn an_empty_copy_of_plain_zookeeper_data_has_a_note() {
     let server = kvdb_servers::ZooKeeper::start(kvdb_servers::ZooKeeperSetup::default()).unwrap();
     let uri = &format!("zk://127.0.0.1:{}/app", server.member(0).unwrap().port());

@@ -141,7 +141,7 @@ fn a_file_is_replaced_only_by_a_backup_with_keys() {
 }
 
 #[test]
-#[ignore = "needs a server: ./test command"]
+#[ignore = "needs: servers; run: gate"]
 fn a_restore_of_etcd_never_replaces_a_data_directory() {
     let etcd = Etcd::start(EtcdSetup::default()).unwrap();
     let shell = Shell::new("");
@@ -154,7 +154,7 @@ fn a_restore_of_etcd_never_replaces_a_data_directory() {
 }
 
 #[test]
-#[ignore = "needs servers: ./test command"]
+#[ignore = "needs: servers; run: gate"]
 fn consul_is_restored_only_from_a_snapshot_with_keys() {
     let cluster = Consul::start(ConsulSetup::default()).unwrap();
     let spare = Consul::start(ConsulSetup::default()).unwrap();
@@ -180,7 +180,7 @@ fn consul_is_restored_only_from_a_snapshot_with_keys() {
 
 /// The server plays the spare one, which has no keys after it has started on a bad backup.
 #[test]
-#[ignore = "needs a server: ./test command"]
+#[ignore = "needs: servers; run: gate"]
 fn zookeepers_data_is_replaced_only_by_a_backup_with_keys() {
     let spare = ZooKeeper::start(ZooKeeperSetup::default()).unwrap();
     let spare_data = spare.member(0).unwrap().zookeeper_data();
@@ -201,7 +201,7 @@ fn zookeepers_data_is_replaced_only_by_a_backup_with_keys() {
 
 /// The server first plays the spare one, and then the primary that starts on the restored directory.
 #[test]
-#[ignore = "needs a server: ./test command"]
+#[ignore = "needs: servers; run: gate"]
 fn a_dump_of_redis_is_replaced_only_by_a_backup_with_keys() {
     let server = Redis::start(RedisSetup::default().without_recovery_delay()).unwrap();
     let member = server.member(0).unwrap();
@@ -228,7 +228,7 @@ fn a_dump_of_redis_is_replaced_only_by_a_backup_with_keys() {
 }
 
 #[test]
-#[ignore = "needs a server: ./test command"]
+#[ignore = "needs: servers; run: gate"]
 fn a_corrupt_store_on_redis_is_deleted_only_for_a_snapshot_with_keys() {
     let server = Redis::start(RedisSetup::default().without_recovery_delay()).unwrap();
     let port = server.member(0).unwrap().port();

@@ -66,7 +66,7 @@ fn fenced_needs_a_lock_and_writes_nothing_once_that_is_lost() {
 }
 
 #[test]
-#[ignore = "needs a server: ./test command"]
+#[ignore = "needs: servers; run: gate"]
 fn a_child_writes_to_the_store_of_its_lock_behind_the_fence() {
     let (kvdb, server, inner) = (Kvdb::new(), Etcd::start(EtcdSetup::default()).unwrap(), binary());
     let store = format!("etcd://127.0.0.1:{}", server.member(0).unwrap().port());

@@ -174,7 +174,7 @@ fn refusal_within(megabytes: usize, name: &str, content: impl AsRef<[u8]>) -> St
 
 #[cfg(target_os = "linux")]
 #[test]
-#[ignore = "slow, as it reads millions of keys: ./test soak redb"]
+#[ignore = "needs: redb; run: soak-load"]
 fn settings_beyond_the_limits_are_refused_before_memory_runs_out() {
     let lines = |sign: &str| (1..=7_000_000).map(|number| format!("k{number}{sign}1\n")).collect::<String>();
     let refusal = refusal_within(2_000, "big.env", lines("="));

@@ -7,7 +7,7 @@ use kvdb_servers::{Consul, ConsulSetup, Etcd, EtcdSetup};
 use crate::command::Kvdb;
 
 #[test]
-#[ignore = "run by ./test deployments"]
+#[ignore = "needs: servers; run: soak-timing"]
 fn a_keep_alive_that_succeeds_shortly_before_term_saves_the_command() {
     let etcd = Etcd::start(EtcdSetup::default().client_proxy()).unwrap();
     let (kvdb, member) = (Kvdb::new(), etcd.member(0).unwrap());
@@ -30,7 +30,7 @@ fn a_keep_alive_that_succeeds_shortly_before_term_saves_the_command() {
 }
 
 #[test]
-#[ignore = "run by ./test deployments"]
+#[ignore = "needs: servers; run: soak-timing"]
 fn a_command_whose_consul_session_ends_early_gets_its_grace_before_the_next_one_starts() {
     const FIRST: &str = "trap 'sleep 2; touch cleaned; exit' TERM; echo runs; while :; do sleep 0.1; done";
     let consul = Consul::start(ConsulSetup::default()).unwrap();

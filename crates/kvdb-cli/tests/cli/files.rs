@@ -237,7 +237,7 @@ fn a_damaged_snapshot_is_an_error_and_nothing_is_written() {
 }
 
 #[test]
-#[cfg_attr(target_os = "macos", ignore = "needs a file name that is not UTF-8")]
+#[cfg_attr(target_os = "macos", ignore = "needs: linux; run: gate")]
 fn files_that_cannot_be_keys_are_listed_and_skipped_only_with_skip_bad() {
     let kvdb = Kvdb::new();
     let tree = kvdb.path("tree");
@@ -403,7 +403,7 @@ fn exclude_matches_a_name_at_any_level_or_a_path_from_the_top() {
 }
 
 #[test]
-#[cfg_attr(target_os = "macos", ignore = "needs a file name that is not UTF-8")]
+#[cfg_attr(target_os = "macos", ignore = "needs: linux; run: gate")]
 fn control_characters_of_keys_are_escaped_in_errors() {
     let kvdb = Kvdb::new();
     let run = |arguments: &[&str]| kvdb.run(&[&["--store", "redb:a.redb"], arguments].concat());
@@ -456,7 +456,7 @@ fn an_import_reads_the_keys_of_the_store_in_pages() {
 }
 
 #[test]
-#[ignore = "slow: ./test redb"]
+#[ignore = "needs: redb; run: gate"]
 fn a_large_dump_is_imported_whole_or_not_at_all() {
     let kvdb = Kvdb::new();
     numbered(&kvdb, "keys", 90, 1, &"v".repeat(100_000));

@@ -312,7 +312,7 @@ fn a_shell_reads_exported_values_as_text() {
 const ODD_PAIRS: &str = "app/: ''\napp/a b?#%2F: Zürich\napp/binary: !!binary /wA=\n";
 
 #[test]
-#[ignore = "needs a server: ./test command"]
+#[ignore = "needs: servers; run: gate"]
 fn consul_reads_our_export_and_we_read_its_export() {
     let server = Consul::start(ConsulSetup::default()).unwrap();
     let address = format!("-http-addr=127.0.0.1:{}", server.member(0).unwrap().port());
@@ -332,7 +332,7 @@ fn consul_reads_our_export_and_we_read_its_export() {
 }
 
 #[test]
-#[ignore = "needs a server: ./test command"]
+#[ignore = "needs: servers; run: gate"]
 fn the_output_of_a_real_etcdctl_is_imported() {
     let etcd = Etcd::start(EtcdSetup::default()).unwrap();
     let get = || etcd.etcdctl(["get", "--prefix", "/app", "-w", "json"]).unwrap().stdout;
@@ -344,7 +344,7 @@ fn the_output_of_a_real_etcdctl_is_imported() {
 }
 
 #[test]
-#[ignore = "slow: ./test soak redb"]
+#[ignore = "needs: redb; run: soak-load"]
 fn an_endless_entry_of_a_streamed_dump_is_refused_early() {
     // The members of a gzip file are unpacked one after the other.
     let megabyte = gzip("A".repeat(1_000_000));
@@ -359,7 +359,7 @@ fn an_endless_entry_of_a_streamed_dump_is_refused_early() {
 }
 
 #[test]
-#[ignore = "slow: ./test soak redb"]
+#[ignore = "needs: redb; run: soak-load"]
 fn the_largest_default_value_is_imported_even_if_each_byte_is_escaped() {
     let mebibyte = gzip(r"\u0000".repeat(1 << 20));
     let head = gzip(r#"{"action":"get","key":"b","modified_index":2,"value":""#);

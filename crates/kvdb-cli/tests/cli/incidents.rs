@@ -41,7 +41,7 @@ fn locks_shows_an_idle_worker_as_one() {
 }
 
 #[test]
-#[ignore = "timing: ./test soak"]
+#[ignore = "needs: servers; run: soak-timing"]
 fn a_worker_with_until_empty_and_a_timeout_fails_in_an_outage() {
     let kvdb = Kvdb::new();
     let etcd = Etcd::start(EtcdSetup::default()).unwrap();
@@ -59,7 +59,7 @@ fn a_worker_with_until_empty_and_a_timeout_fails_in_an_outage() {
 }
 
 #[test]
-#[ignore = "needs a server: ./test command"]
+#[ignore = "needs: servers; run: gate"]
 fn locks_shows_the_lock_delay_of_consul() {
     let (kvdb, server) = (Kvdb::new(), Consul::start(ConsulSetup::default()).unwrap());
     let store = format!("consul://127.0.0.1:{}/app", server.member(0).unwrap().port());
@@ -77,7 +77,7 @@ fn locks_shows_the_lock_delay_of_consul() {
 }
 
 #[test]
-#[ignore = "needs a server: ./test command"]
+#[ignore = "needs: servers; run: gate"]
 fn locks_names_the_layouts_that_it_did_not_read() {
     let (kvdb, etcd) = (Kvdb::new(), Etcd::start(EtcdSetup::default()).unwrap());
     let ran = kvdb.run(&["--store", &etcd.uri(), "locks"]);
@@ -100,7 +100,7 @@ fn status_checks_a_file_and_memory() {
 }
 
 #[test]
-#[ignore = "needs a server: ./test command"]
+#[ignore = "needs: servers; run: gate"]
 fn status_checks_postgresql() {
     let (kvdb, server) = (Kvdb::new(), Postgres::start(PostgresSetup::default()).unwrap());
     let store = server.uri();
@@ -112,7 +112,7 @@ fn status_checks_postgresql() {
 }
 
 #[test]
-#[ignore = "needs a server: ./test command"]
+#[ignore = "needs: servers; run: gate"]
 fn the_plain_layout_is_advised_only_where_it_helps() {
     let (kvdb, server) = (Kvdb::new(), ZooKeeper::start(ZooKeeperSetup::default()).unwrap());
     let native = format!("zk://127.0.0.1:{}/app", server.member(0).unwrap().port());

@@ -78,7 +78,7 @@ fn the_loss_of_the_lock_ends_the_command() {
 
 /// The command ignores TERM and starts other processes, one of them detached. A file lock shows that none is left.
 #[test]
-#[cfg_attr(not(target_os = "linux"), ignore = "only on Linux is a detached process found")]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs: linux; run: gate")]
 fn if_kvdb_is_killed_all_processes_of_the_command_are_killed() {
     let script = "exec 9>held; flock 9; trap '' TERM; setsid -f sleep 600; sleep 600 & echo up; wait; wait";
     for verb in [["lock", "job"].as_slice(), &["elect", "job"], &["temp", "job"], &["group", "join", "jobs"]] {
@@ -94,7 +94,7 @@ fn if_kvdb_is_killed_all_processes_of_the_command_are_killed() {
 
 /// At a terminal the command is in the process group of kvdb. Here the parent of a remaining process has ended, too.
 #[test]
-#[cfg_attr(not(target_os = "linux"), ignore = "only on Linux is an orphan found at a terminal")]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs: linux; run: gate")]
 fn if_kvdb_is_killed_at_a_terminal_all_processes_of_the_command_are_killed() {
     let kvdb = Kvdb::new();
     let script = "(sh -c 'sleep 30; touch outlived' &); kill -9 $PPID; sleep 30; touch outlived";

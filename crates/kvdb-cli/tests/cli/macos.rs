@@ -74,7 +74,7 @@ fn has_socket(directory: &Path) -> bool {
 }
 
 #[test]
-#[ignore = "imitates macOS: ./test redb"]
+#[ignore = "needs: redb; run: gate"]
 fn a_file_is_opened_and_shared_although_the_two_kinds_of_locks_conflict() {
     let mac = Mac::new();
     let put = mac.run(&["put", "greeting", "hello"]);
@@ -93,7 +93,7 @@ fn a_file_is_opened_and_shared_although_the_two_kinds_of_locks_conflict() {
 }
 
 #[test]
-#[ignore = "imitates macOS: ./test redb"]
+#[ignore = "needs: redb; run: gate"]
 fn a_disk_without_locks_is_refused_unless_the_file_is_not_shared() {
     let mac = Mac::new();
     let put = |store, errno: Errno| {
@@ -112,7 +112,7 @@ fn a_disk_without_locks_is_refused_unless_the_file_is_not_shared() {
 }
 
 #[test]
-#[ignore = "slow, and needs ps: ./test soak redb"]
+#[ignore = "needs: redb; run: soak-load"]
 fn the_table_of_events_holds_without_proc() {
     let mac = Mac::new();
     let mut tests = Command::new(std::env::current_exe().unwrap());
@@ -123,7 +123,7 @@ fn the_table_of_events_holds_without_proc() {
 }
 
 #[test]
-#[ignore = "imitates macOS: ./test redb"]
+#[ignore = "needs: redb; run: gate"]
 fn the_command_of_a_killed_kvdb_is_ended_although_ps_fails() {
     let mac = Mac::new();
     // The command reports itself when kvdb has passed a signal on, so the supervisor has its id by then.
@@ -143,7 +143,7 @@ fn the_command_of_a_killed_kvdb_is_ended_although_ps_fails() {
 /// A search of all processes is slow on a crowded and busy machine, also on Linux. This `ps` answers the supervisor, which
 /// runs in `/`, only once: when it sends TERM.
 #[test]
-#[ignore = "imitates macOS: ./test redb"]
+#[ignore = "needs: redb; run: gate"]
 fn a_slow_search_for_processes_does_not_delay_the_kill() {
     let mac = Mac::new();
     let ps = r#"#!/bin/sh
@@ -177,7 +177,7 @@ fn a_slow_search_for_processes_does_not_delay_the_kill() {
 }
 
 #[test]
-#[ignore = "imitates macOS: ./test redb"]
+#[ignore = "needs: redb; run: gate"]
 fn an_export_refuses_two_keys_that_the_disk_takes_for_one_and_changes_nothing() {
     let mac = Mac::new();
     mac.create("A");
@@ -200,7 +200,7 @@ fn an_export_refuses_two_keys_that_the_disk_takes_for_one_and_changes_nothing() 
 }
 
 #[test]
-#[ignore = "imitates macOS: ./test redb"]
+#[ignore = "needs: redb; run: gate"]
 fn an_export_replaces_only_a_file_whose_name_has_the_same_spelling() {
     let mac = Mac::new();
     mac.create("Host");
@@ -216,7 +216,7 @@ fn an_export_replaces_only_a_file_whose_name_has_the_same_spelling() {
 }
 
 #[test]
-#[ignore = "imitates macOS: ./test redb"]
+#[ignore = "needs: redb; run: gate"]
 fn an_export_keeps_both_spellings_on_a_disk_that_tells_them_apart() {
     let mac = Mac::new();
     let keys = ["Host", "host", "Db/a", "db/a", "caf\u{e9}", "cafe\u{301}"];

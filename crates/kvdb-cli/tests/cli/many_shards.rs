@@ -151,7 +151,7 @@ mod deployments {
     use super::{Budget, Options, Scenario};
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "flood, run by ./test deployments"]
+    #[ignore = "needs: servers; run: soak-floods"]
     async fn many_shards_settle_on_etcd() {
         let server = Etcd::start(EtcdSetup::default()).unwrap();
         // After a late reply, calls can move to a new connection while the watch stays on the old one.
@@ -159,7 +159,7 @@ mod deployments {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "flood, run by ./test deployments"]
+    #[ignore = "needs: servers; run: soak-floods"]
     async fn many_shards_settle_on_consul() {
         let server = Consul::start(ConsulSetup::default().durable().default_sessions()).unwrap();
         // A handle has 28. After a late reply it opens 3 more, and those that it replaces stay open for some seconds.
@@ -167,21 +167,21 @@ mod deployments {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "flood, run by ./test deployments"]
+    #[ignore = "needs: servers; run: soak-floods"]
     async fn many_shards_settle_on_zookeeper() {
         let server = ZooKeeper::start(ZooKeeperSetup::default()).unwrap();
         Scenario { shards: 256, budget: Budget::AtRest(2), options: Options::new() }.run(&server).await;
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "flood, run by ./test deployments"]
+    #[ignore = "needs: servers; run: soak-floods"]
     async fn many_shards_settle_on_postgres() {
         let server = Postgres::start(PostgresSetup::default()).unwrap();
         Scenario { shards: 1024, budget: Budget::Always(5), options: Options::new() }.run(&server).await;
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "flood, run by ./test deployments"]
+    #[ignore = "needs: servers; run: soak-floods"]
     async fn many_shards_settle_on_redis() {
         let server = Redis::start(RedisSetup::default()).unwrap();
         let options = Options::new().set("recovery_delay", "0s");

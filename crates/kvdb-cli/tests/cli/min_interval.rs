@@ -167,7 +167,7 @@ fn a_record_that_cannot_be_written_is_an_error_after_the_run() {
 }
 
 #[test]
-#[ignore = "needs a server: ./test command"]
+#[ignore = "needs: servers; run: gate"]
 fn a_record_that_cannot_be_read_keeps_the_command_from_running() {
     let server = Consul::start(ConsulSetup::default().acl()).unwrap();
     let token = server.token_for_prefix("app/_kvdb/").unwrap();
@@ -177,7 +177,7 @@ fn a_record_that_cannot_be_read_keeps_the_command_from_running() {
 }
 
 #[test]
-#[ignore = "needs a server: ./test command"]
+#[ignore = "needs: servers; run: gate"]
 fn every_lock_layout_records_a_run() {
     let server = Etcd::start(EtcdSetup::default()).unwrap();
     let kvdb = Kvdb::new();
@@ -189,7 +189,7 @@ fn every_lock_layout_records_a_run() {
 }
 
 #[test]
-#[ignore = "needs a server: ./test command"]
+#[ignore = "needs: servers; run: gate"]
 fn a_lost_reply_to_the_write_of_the_record_is_no_error() {
     let server = Redis::start(RedisSetup::default()).unwrap();
     let port = server.member(0).unwrap().port();

@@ -116,7 +116,7 @@ fn another_mirror_is_named_by_user_host_and_process() {
 
 /// After a kill at a random time, the next run continues after the last copied key and reads nothing twice.
 #[test]
-#[ignore = "flood: ./test soak redb"]
+#[ignore = "needs: redb; run: soak-floods"]
 fn a_mirror_that_was_killed_is_continued_without_reading_anything_twice() {
     const KEYS: usize = 10_000;
     let kvdb = Kvdb::new();
@@ -340,7 +340,7 @@ fn assert_sources_are_distinguished(first: &str, same: &str, others: &[String]) 
 }
 
 #[test]
-#[ignore = "needs a server: ./test command"]
+#[ignore = "needs: servers; run: gate"]
 fn another_database_or_schema_of_postgres_is_another_source() {
     let server = kvdb_servers::Postgres::start(kvdb_servers::PostgresSetup::default()).unwrap();
     server.psql(0, "postgres", "CREATE DATABASE prod").unwrap();
@@ -351,7 +351,7 @@ fn another_database_or_schema_of_postgres_is_another_source() {
 }
 
 #[test]
-#[ignore = "needs a server: ./test command"]
+#[ignore = "needs: servers; run: gate"]
 fn another_database_or_prefix_of_redis_is_another_source() {
     let server = kvdb_servers::Redis::start(kvdb_servers::RedisSetup::default()).unwrap();
     let uri = format!("redis://127.0.0.1:{}", server.member(0).unwrap().port());
@@ -359,7 +359,7 @@ fn another_database_or_prefix_of_redis_is_another_source() {
 }
 
 #[test]
-#[ignore = "needs a server: ./test command"]
+#[ignore = "needs: servers; run: gate"]
 fn another_datacenter_of_consul_is_another_source() {
     let [near, _far] = kvdb_servers::Consul::two_datacenters(kvdb_servers::ConsulSetup::default()).unwrap();
     let uri = format!("consul://127.0.0.1:{}/app", near.member(0).unwrap().port());
@@ -367,7 +367,7 @@ fn another_datacenter_of_consul_is_another_source() {
 }
 
 #[test]
-#[ignore = "needs a server: ./test command"]
+#[ignore = "needs: servers; run: gate"]
 fn another_layout_of_zookeeper_is_another_source() {
     let server = kvdb_servers::ZooKeeper::start(kvdb_servers::ZooKeeperSetup::default()).unwrap();
     let uri = format!("zk://127.0.0.1:{}/app", server.member(0).unwrap().port());

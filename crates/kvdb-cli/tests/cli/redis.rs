@@ -9,7 +9,7 @@ fn address(server: &Redis) -> String {
 }
 
 #[test]
-#[ignore = "needs a server: ./test command"]
+#[ignore = "needs: servers; run: gate"]
 fn every_form_of_a_url_logs_in_and_is_passed_on() {
     let server = Redis::start(RedisSetup::default().auth().unix_socket()).unwrap();
     let kvdb = Kvdb::new();
@@ -35,7 +35,7 @@ fn every_form_of_a_url_logs_in_and_is_passed_on() {
 }
 
 #[test]
-#[ignore = "needs a server: ./test command"]
+#[ignore = "needs: servers; run: gate"]
 fn a_command_that_waits_for_the_recovery_delay_says_so_once() {
     let server = Redis::start(RedisSetup::default()).unwrap();
     let kvdb = Kvdb::new();
@@ -58,7 +58,7 @@ fn a_command_that_waits_for_the_recovery_delay_says_so_once() {
 }
 
 #[test]
-#[ignore = "needs a server: ./test command"]
+#[ignore = "needs: servers; run: gate"]
 fn the_grace_of_a_job_fits_into_the_recovery_delay() {
     let server = Redis::start(RedisSetup::default()).unwrap();
     let store = format!("redis://{}", address(&server));
@@ -69,7 +69,7 @@ fn the_grace_of_a_job_fits_into_the_recovery_delay() {
 }
 
 #[test]
-#[ignore = "needs a server: ./test command"]
+#[ignore = "needs: servers; run: gate"]
 fn keys_are_mirrored_both_ways_and_listed_with_their_revisions() {
     let server = Redis::start(RedisSetup::default()).unwrap();
     let kvdb = Kvdb::new();
@@ -87,7 +87,7 @@ fn keys_are_mirrored_both_ways_and_listed_with_their_revisions() {
 }
 
 #[test]
-#[ignore = "needs the client of a server: ./test command"]
+#[ignore = "needs: servers; run: gate"]
 fn an_unanswered_tls_handshake_is_named_and_is_no_ambiguous_write() {
     // Like a Redis without TLS, which waits for the end of the line.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
@@ -98,7 +98,7 @@ fn an_unanswered_tls_handshake_is_named_and_is_no_ambiguous_write() {
 }
 
 #[test]
-#[ignore = "needs the clients of servers: ./test command"]
+#[ignore = "needs: servers; run: gate"]
 fn the_connection_string_of_another_client_gets_a_hint() {
     for (uri, hint) in [
         ("sentinel://s1.invalid:26379;sentinel://s2.invalid:26379", "redis+sentinel://HOSTS/NAME"),

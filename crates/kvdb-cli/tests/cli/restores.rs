@@ -130,7 +130,7 @@ fn count(kvdb: &Kvdb, directory: &str) -> usize {
 }
 
 #[test]
-#[ignore = "slow: ./test redb"]
+#[ignore = "needs: redb; run: gate"]
 fn an_interrupted_move_reports_what_is_left_and_continues() {
     let kvdb = with_a_large_directory();
     let command = ["--store", ONE, "mv", "--tree", "old", "new"];
@@ -146,7 +146,7 @@ fn an_interrupted_move_reports_what_is_left_and_continues() {
 }
 
 #[test]
-#[ignore = "slow: ./test redb"]
+#[ignore = "needs: redb; run: gate"]
 fn a_copy_continues_only_over_its_own_values_and_shows_a_bar() {
     let kvdb = with_a_large_directory();
     let command = ["--store", ONE, "cp", "--tree", "old", "new"];

@@ -7,7 +7,7 @@ use kvdb_servers::{Consul, ConsulSetup, Etcd, EtcdSetup, Postgres, PostgresSetup
 use crate::command::Kvdb;
 
 #[test]
-#[ignore = "needs a server: ./test command"]
+#[ignore = "needs: servers; run: gate"]
 fn status_checks_the_quorum_if_the_members_may_not_be_listed() {
     let server = Consul::start(ConsulSetup::default().acl()).unwrap();
     let (port, token) = (server.member(0).unwrap().port(), server.token_for_prefix("app/").unwrap());
@@ -18,7 +18,7 @@ fn status_checks_the_quorum_if_the_members_may_not_be_listed() {
 
 /// etcd refuses the password when the store is opened, and PostgreSQL at the first call.
 #[test]
-#[ignore = "needs a server: ./test command"]
+#[ignore = "needs: servers; run: gate"]
 fn a_refused_password_with_a_blank_at_one_end_of_its_file_is_explained() {
     let etcd = Etcd::start(EtcdSetup::default().auth()).unwrap();
     let postgres = Postgres::start(PostgresSetup::default().auth()).unwrap();
@@ -38,7 +38,7 @@ fn a_refused_password_with_a_blank_at_one_end_of_its_file_is_explained() {
 
 /// A mock replies as Consul does from 1.11 on.
 #[test]
-#[ignore = "needs a server: ./test command"]
+#[ignore = "needs: servers; run: gate"]
 fn snapshot_warns_of_hidden_keys() {
     let mock = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let store = format!("consul://{}/app", mock.local_addr().unwrap());
@@ -54,7 +54,7 @@ fn snapshot_warns_of_hidden_keys() {
 }
 
 #[test]
-#[ignore = "needs a server: ./test command"]
+#[ignore = "needs: servers; run: gate"]
 fn status_shows_the_alarm_of_a_full_etcd_that_has_its_quorum() {
     let etcd = Etcd::start(EtcdSetup::default().extra_args(["--quota-backend-bytes=65536"])).unwrap();
     let (kvdb, store) = (Kvdb::new(), etcd.uri());
@@ -66,7 +66,7 @@ fn status_shows_the_alarm_of_a_full_etcd_that_has_its_quorum() {
 }
 
 #[test]
-#[ignore = "needs a server: ./test command"]
+#[ignore = "needs: servers; run: gate"]
 fn a_command_runs_under_a_ttl_above_consuls_longest_lock_delay() {
     let (consul, kvdb) = (Consul::start(ConsulSetup::default()).unwrap(), Kvdb::new());
     kvdb.ok(&["--store", &consul.uri(), "elect", "job", "--ttl", "1h", "--", "sleep", "0.5"]);
@@ -76,7 +76,7 @@ fn a_command_runs_under_a_ttl_above_consuls_longest_lock_delay() {
 }
 
 #[test]
-#[ignore = "needs a server: ./test command"]
+#[ignore = "needs: servers; run: gate"]
 fn revoke_says_what_it_removed_and_warns_of_each_grant_that_still_overlaps() {
     let etcd = Etcd::start(EtcdSetup::default().auth()).unwrap();
     let kvdb = Kvdb::new();

@@ -35,7 +35,7 @@ fn the_error_about_an_open_file_names_it() {
 }
 
 #[test]
-#[ignore = "slow: ./test redb"]
+#[ignore = "needs: redb; run: gate"]
 fn two_hundred_puts_by_sixteen_processes_all_succeed() {
     let kvdb = Kvdb::new();
     let mut shell = Command::new("sh");
@@ -77,7 +77,7 @@ fn a_command_under_a_lock_writes_and_other_locks_are_free() {
 }
 
 #[test]
-#[ignore = "timing: ./test soak redb"]
+#[ignore = "needs: redb; run: soak-timing"]
 fn a_stopped_owner_is_named_and_nobody_writes_beside_it() {
     let kvdb = Kvdb::new();
     let mut owner = kvdb.start(&["watch", "--tree", "--current"]);
@@ -123,7 +123,7 @@ fn a_file_of_mode_0400_is_read_and_not_written() {
 }
 
 #[test]
-#[ignore = "needs root, to be several users: ./test command"]
+#[ignore = "needs: root; run: gate"]
 fn users_share_a_file_that_they_may_write_and_trust_no_other_listener() {
     let (kvdb, (alice, bob, stranger)) = (Kvdb::new(), ((60_001, 60_000), (60_002, 60_000), (60_003, 60_003)));
     assert!(rustix::process::geteuid().is_root(), "only root can be several users");
@@ -143,7 +143,7 @@ fn users_share_a_file_that_they_may_write_and_trust_no_other_listener() {
 }
 
 #[test]
-#[ignore = "needs a disk of its own, by unshare: ./test command"]
+#[ignore = "needs: unshare; run: gate"]
 fn a_key_is_read_on_a_disk_without_a_free_byte() {
     let kvdb = Kvdb::new();
     let script = r#"mount -t tmpfs -o size=16m none . && cd "$PWD" && "$0" put a 1 >/dev/null &&

@@ -243,7 +243,7 @@ fn owner_ends_on_a_full_disk(signal: Signal, puts: usize, race: bool) {
 }
 
 #[test]
-#[ignore = "needs a disk of its own, by unshare: ./test command"]
+#[ignore = "needs: unshare; run: gate"]
 fn peers_outlive_an_owner_that_closes_on_a_full_disk() {
     if has_small_disk() {
         owner_ends_on_a_full_disk(Signal::TERM, 1, false);
@@ -252,7 +252,7 @@ fn peers_outlive_an_owner_that_closes_on_a_full_disk() {
 }
 
 #[test]
-#[ignore = "needs a disk of its own, by unshare: ./test command"]
+#[ignore = "needs: unshare; run: gate"]
 fn peers_outlive_an_owner_that_is_killed_on_a_full_disk() {
     if has_small_disk() {
         owner_ends_on_a_full_disk(Signal::KILL, 1, false);
@@ -261,7 +261,7 @@ fn peers_outlive_an_owner_that_is_killed_on_a_full_disk() {
 }
 
 #[test]
-#[ignore = "needs a disk of its own, by unshare: ./test command"]
+#[ignore = "needs: unshare; run: gate"]
 fn an_owner_outlives_keep_alives_on_a_full_disk() {
     if has_small_disk() {
         [0, 50].into_iter().for_each(keep_alives_on_a_full_disk);
@@ -353,7 +353,7 @@ impl Users {
 }
 
 #[test]
-#[ignore = "needs root, to be several users: ./test command"]
+#[ignore = "needs: root; run: gate"]
 fn users_share_beside_the_socket_of_a_killed_owner_in_a_sticky_directory() {
     let users = Users::new(AUTO, 0, 0o1777);
     users.watch(ALICE).end_by(Signal::KILL);
@@ -389,7 +389,7 @@ fn app_restarts(users: &Users, signal: Signal, peer: &[&str]) -> (Process, Proce
 }
 
 #[test]
-#[ignore = "needs root, to be several users: ./test command"]
+#[ignore = "needs: root; run: gate"]
 fn a_watch_that_cannot_write_the_directory_lets_the_restarted_app_in() {
     for (store, signal) in [(AUTO, Signal::TERM), (SHARED, Signal::TERM), (SHARED, Signal::KILL)] {
         let users = Users::new(store, ALICE, 0o755);
@@ -403,7 +403,7 @@ fn a_watch_that_cannot_write_the_directory_lets_the_restarted_app_in() {
 }
 
 #[test]
-#[ignore = "needs root, to be several users: ./test command"]
+#[ignore = "needs: root; run: gate"]
 fn a_lock_that_cannot_write_the_directory_is_held_through_a_restart_of_the_app() {
     let users = Users::new(SHARED, ALICE, 0o755);
     let job = r#"echo held; read -r _; "$0" put k/fenced v --fenced >/dev/null && echo written"#;
@@ -417,7 +417,7 @@ fn a_lock_that_cannot_write_the_directory_is_held_through_a_restart_of_the_app()
 }
 
 #[test]
-#[ignore = "needs root, to be several users: ./test command"]
+#[ignore = "needs: root; run: gate"]
 fn several_peers_that_cannot_write_the_directory_let_the_restarted_app_in() {
     let users = Users::new(AUTO, ALICE, 0o755);
     let (mut app, mut peers) = (users.watch(ALICE), [BOB, BOB, BOB, CAROL, CAROL, CAROL].map(|user| users.watch(user)));
@@ -430,7 +430,7 @@ fn several_peers_that_cannot_write_the_directory_let_the_restarted_app_in() {
 }
 
 #[test]
-#[ignore = "needs root, to be several users: ./test command"]
+#[ignore = "needs: root; run: gate"]
 fn errors_name_the_directory_that_nobody_can_write_and_sharing_begins_when_one_can() {
     let mut users = Users::new(SHARED, 0, 0o755);
     let refusal = |users: &Users| String::from_utf8(users.run(BOB, &["put", "k/0", "v"]).stderr).unwrap();
@@ -445,7 +445,7 @@ fn errors_name_the_directory_that_nobody_can_write_and_sharing_begins_when_one_c
 }
 
 #[test]
-#[ignore = "needs root, to be several users: ./test command"]
+#[ignore = "needs: root; run: gate"]
 fn a_user_gets_in_who_may_write_the_file_only_since_the_owner_has_started() {
     let users = Users::new(AUTO, ALICE, 0o755);
     chown(users.file(), Some(ALICE), None).unwrap();
@@ -473,7 +473,7 @@ fn has_retried(process: &mut Process) {
 }
 
 #[test]
-#[ignore = "needs root, to be several users: ./test command"]
+#[ignore = "needs: root; run: gate"]
 fn a_peer_outlives_a_take_over_without_rights() {
     for (name, closed, open) in [("data/kvdb.redb", 0o440, 0o660), ("data", 0o700, 0o777)] {
         let users = Users::new(AUTO, 0, 0o777);
@@ -507,7 +507,7 @@ fn a_peer_outlives_a_take_over_without_descriptors() {
 }
 
 #[test]
-#[ignore = "needs a disk of its own, by unshare: ./test command"]
+#[ignore = "needs: unshare; run: gate"]
 fn a_refused_write_applies_a_lower_limit_of_the_history() {
     if has_small_disk() {
         let kvdb = Kvdb::new();
@@ -520,7 +520,7 @@ fn a_refused_write_applies_a_lower_limit_of_the_history() {
 }
 
 #[test]
-#[ignore = "needs a disk of its own, by unshare: ./test command"]
+#[ignore = "needs: unshare; run: gate"]
 fn a_lower_limit_of_the_history_frees_a_disk_that_has_room_for_one_commit() {
     if !has_small_disk() {
         return;
@@ -538,7 +538,7 @@ fn a_lower_limit_of_the_history_frees_a_disk_that_has_room_for_one_commit() {
 }
 
 #[test]
-#[ignore = "needs a disk of its own, by unshare: ./test command"]
+#[ignore = "needs: unshare; run: gate"]
 fn a_refused_write_does_not_prune_a_file_whose_disk_has_no_room_for_that() {
     if !has_small_disk() {
         return;

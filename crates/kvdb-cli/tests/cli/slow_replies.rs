@@ -14,7 +14,7 @@ pub(crate) fn without_slow_replies(output: &str) -> String {
 }
 
 #[test]
-#[ignore = "needs a server: ./test command"]
+#[ignore = "needs: servers; run: gate"]
 fn a_slow_reply_is_reported_and_the_command_succeeds() {
     let server = Redis::start(RedisSetup::default()).unwrap();
     let proxy = Proxy::start(server.member(0).unwrap().port()).unwrap();

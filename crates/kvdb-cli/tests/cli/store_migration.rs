@@ -92,7 +92,7 @@ fn follow_the_page(old: &str, new: &str) {
 }
 
 #[test]
-#[ignore = "needs servers: ./test command"]
+#[ignore = "needs: servers; run: gate"]
 fn an_app_moves_from_etcd_to_postgres_and_back() {
     let etcd = Etcd::start(EtcdSetup::default()).unwrap();
     let postgres = Postgres::start(PostgresSetup::default()).unwrap();
@@ -100,7 +100,7 @@ fn an_app_moves_from_etcd_to_postgres_and_back() {
 }
 
 #[test]
-#[ignore = "needs a server: ./test command"]
+#[ignore = "needs: servers; run: gate"]
 fn an_app_moves_from_a_file_to_consul_and_back() {
     let consul = Consul::start(ConsulSetup::default()).unwrap();
     follow_the_page("redb:app.redb?domain=myapp", &consul.uri());

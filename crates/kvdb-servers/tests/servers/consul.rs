@@ -26,7 +26,7 @@ fn plain(endpoint: &str, path: &str, token: &str) -> u16 {
 }
 
 #[test]
-#[ignore = "needs Consul: ./test"]
+#[ignore = "needs: consul; run: gate"]
 fn one_server_in_memory_takes_short_sessions_and_a_snapshot_goes_back() {
     let consul = Consul::start(ConsulSetup::default()).unwrap();
     assert_eq!(consul.leader().unwrap(), 0);
@@ -40,7 +40,7 @@ fn one_server_in_memory_takes_short_sessions_and_a_snapshot_goes_back() {
 }
 
 #[test]
-#[ignore = "needs Consul: ./test"]
+#[ignore = "needs: consul; run: gate"]
 fn with_default_sessions_a_short_one_is_refused_and_a_durable_server_keeps_its_data() {
     let consul = Consul::start(ConsulSetup::default().default_sessions().durable()).unwrap();
     assert_ne!(consul.http("PUT", "/v1/session/create", b"{\"TTL\":\"1s\"}").unwrap().0, 200);
@@ -53,7 +53,7 @@ fn with_default_sessions_a_short_one_is_refused_and_a_durable_server_keeps_its_d
 }
 
 #[test]
-#[ignore = "failover: ./test soak"]
+#[ignore = "needs: consul; run: soak-timing"]
 fn three_servers_have_another_leader_when_theirs_is_killed() {
     let consul = Consul::start(ConsulSetup::default().nodes(3)).unwrap();
     let first = consul.leader().unwrap();
@@ -68,7 +68,7 @@ fn three_servers_have_another_leader_when_theirs_is_killed() {
 }
 
 #[test]
-#[ignore = "needs Consul: ./test"]
+#[ignore = "needs: consul; run: gate"]
 fn a_token_allows_what_is_below_its_prefix() {
     let consul = Consul::start(ConsulSetup::default().acl()).unwrap();
     put(&consul, "app/k", "v");
@@ -82,7 +82,7 @@ fn a_token_allows_what_is_below_its_prefix() {
 }
 
 #[test]
-#[ignore = "needs Consul: ./test"]
+#[ignore = "needs: consul; run: gate"]
 fn with_mutual_tls_it_serves_on_https_and_a_proxy_counts_requests_on_plain_http() {
     let secure = Consul::start(ConsulSetup::default().tls(Tls::Mutual)).unwrap();
     assert!(secure.endpoints().remove(0).starts_with("https://127.0.0.1:"));

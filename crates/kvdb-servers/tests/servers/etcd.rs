@@ -12,7 +12,7 @@ fn ok(output: Output) -> String {
 }
 
 #[test]
-#[ignore = "needs etcd: ./test"]
+#[ignore = "needs: etcd; run: gate"]
 fn one_node_keeps_its_data_over_a_kill() {
     let etcd = Etcd::start(EtcdSetup::default()).unwrap();
     ok(etcd.etcdctl(["put", "k", "v"]).unwrap());
@@ -30,7 +30,7 @@ fn one_node_keeps_its_data_over_a_kill() {
 }
 
 #[test]
-#[ignore = "failover: ./test soak"]
+#[ignore = "needs: etcd; run: soak-timing"]
 fn three_nodes_have_another_leader_when_theirs_is_paused() {
     let etcd = Etcd::start(EtcdSetup::default().nodes(3)).unwrap();
     assert_eq!(etcd.endpoints().len(), 3);
@@ -47,7 +47,7 @@ fn three_nodes_have_another_leader_when_theirs_is_paused() {
 }
 
 #[test]
-#[ignore = "failover: ./test soak"]
+#[ignore = "needs: etcd; run: soak-timing"]
 fn an_isolated_leader_is_replaced_and_comes_back() {
     let etcd = Etcd::start(EtcdSetup::default().nodes(3).peer_proxy()).unwrap();
     let first = etcd.leader().unwrap();
@@ -70,7 +70,7 @@ fn an_isolated_leader_is_replaced_and_comes_back() {
 }
 
 #[test]
-#[ignore = "needs etcd: ./test"]
+#[ignore = "needs: etcd; run: gate"]
 fn a_learner_joins() {
     let etcd = Etcd::start(EtcdSetup::default()).unwrap();
     let spare = etcd.spare().unwrap();
@@ -93,7 +93,7 @@ fn a_learner_joins() {
 }
 
 #[test]
-#[ignore = "needs etcd: ./test"]
+#[ignore = "needs: etcd; run: gate"]
 fn with_users_only_root_may_write() {
     let etcd = Etcd::start(EtcdSetup::default().auth().token_ttl(Duration::from_secs(3))).unwrap();
     ok(etcd.etcdctl(["put", "k", "v"]).unwrap());
@@ -102,7 +102,7 @@ fn with_users_only_root_may_write() {
 }
 
 #[test]
-#[ignore = "needs etcd: ./test"]
+#[ignore = "needs: etcd; run: gate"]
 fn with_mutual_tls_a_client_needs_a_certificate_of_the_authority() {
     let etcd = Etcd::start(EtcdSetup::default().tls(Tls::Mutual)).unwrap();
     ok(etcd.etcdctl(["put", "k", "v"]).unwrap());
@@ -118,7 +118,7 @@ fn with_mutual_tls_a_client_needs_a_certificate_of_the_authority() {
 }
 
 #[test]
-#[ignore = "needs etcd: ./test"]
+#[ignore = "needs: etcd; run: gate"]
 fn with_tls_an_expired_server_is_not_believed() {
     let etcd = Etcd::start(EtcdSetup::default().tls(Tls::Server).expired_server()).unwrap();
     assert!(etcd.endpoints()[0].starts_with("https://"));
@@ -127,7 +127,7 @@ fn with_tls_an_expired_server_is_not_believed() {
 }
 
 #[test]
-#[ignore = "needs etcd: ./test"]
+#[ignore = "needs: etcd; run: gate"]
 fn clients_get_the_address_of_the_proxy_and_etcdctl_does_not_use_it() {
     let etcd = Etcd::start(EtcdSetup::default().client_proxy()).unwrap();
     let member = etcd.member(0).unwrap();
@@ -142,7 +142,7 @@ fn clients_get_the_address_of_the_proxy_and_etcdctl_does_not_use_it() {
 }
 
 #[test]
-#[ignore = "needs etcd: ./test"]
+#[ignore = "needs: etcd; run: gate"]
 fn a_member_that_cannot_start_reports_why() {
     let error = Etcd::start(EtcdSetup::default().extra_args(["--no-such-flag"])).unwrap_err().to_string();
     assert!(error.contains("no-such-flag"), "{error}");

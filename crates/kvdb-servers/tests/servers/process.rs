@@ -29,7 +29,7 @@ fn first_line(child: &mut Child) -> String {
 }
 
 #[test]
-#[ignore = "needs etcd: ./test"]
+#[ignore = "needs: etcd; run: gate"]
 fn servers_and_their_files_go_away_when_who_started_them_is_killed() {
     let dir = tempfile::tempdir().unwrap();
     let mut child = binary(dir.path()).arg("etcd").arg("--auth").spawn().unwrap();
@@ -46,7 +46,7 @@ fn servers_and_their_files_go_away_when_who_started_them_is_killed() {
 }
 
 #[test]
-#[ignore = "needs etcd: ./test"]
+#[ignore = "needs: etcd; run: gate"]
 fn a_server_is_reached_at_the_port_that_was_asked_for() {
     let dir = tempfile::tempdir().unwrap();
     let port = ports::free(1).unwrap()[0].to_string();
@@ -61,7 +61,7 @@ fn a_server_is_reached_at_the_port_that_was_asked_for() {
 }
 
 #[test]
-#[ignore = "needs etcd: ./test"]
+#[ignore = "needs: etcd; run: gate"]
 fn a_server_outlives_the_thread_that_started_it() {
     let etcd = thread::spawn(|| Etcd::start(EtcdSetup::default()).unwrap()).join().unwrap();
     let member = etcd.member(0).unwrap();
@@ -72,7 +72,7 @@ fn a_server_outlives_the_thread_that_started_it() {
 }
 
 #[test]
-#[ignore = "needs etcd: ./test"]
+#[ignore = "needs: etcd; run: gate"]
 fn a_port_of_another_process_is_not_the_servers() {
     // A foreign server of good health sits where the second one wants to listen.
     let foreign = Etcd::start(EtcdSetup::default()).unwrap();
@@ -150,7 +150,7 @@ fn the_binary_has_help_and_names_what_is_missing() {
 
 /// Root runs PostgreSQL as another user, who cannot enter such a home.
 #[test]
-#[ignore = "needs PostgreSQL: ./test"]
+#[ignore = "needs: postgres; run: gate"]
 fn postgres_starts_from_a_home_that_only_its_owner_can_enter() {
     let home = tempfile::Builder::new().permissions(Permissions::from_mode(0o700)).tempdir().unwrap();
     let servers = std::env::var("KVDB_SERVERS_DIR").unwrap_or_else(|_| "../../target/servers".to_owned());

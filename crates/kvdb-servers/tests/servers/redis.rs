@@ -7,7 +7,7 @@ use std::os::unix::net::UnixStream;
 use crate::until_blocking;
 
 #[test]
-#[ignore = "needs Redis: ./test"]
+#[ignore = "needs: redis; run: gate"]
 fn a_killed_server_keeps_its_keys_only_with_fsync() {
     for (setup, kept) in [(RedisSetup::default(), ""), (RedisSetup::default().fsync(), "1")] {
         let redis = Redis::start(setup).unwrap();
@@ -18,7 +18,7 @@ fn a_killed_server_keeps_its_keys_only_with_fsync() {
 }
 
 #[test]
-#[ignore = "needs Redis: ./test"]
+#[ignore = "needs: redis; run: gate"]
 fn a_replica_lags_while_the_proxy_of_its_primary_stalls() {
     let redis = Redis::start(RedisSetup::default().nodes(2).auth().tls(Tls::Mutual)).unwrap();
     assert_eq!(redis.leader().unwrap(), 0);
@@ -33,7 +33,7 @@ fn a_replica_lags_while_the_proxy_of_its_primary_stalls() {
 }
 
 #[test]
-#[ignore = "needs Redis: ./test"]
+#[ignore = "needs: redis; run: gate"]
 fn a_user_on_the_unix_socket_has_only_its_keys() {
     let redis = Redis::start(RedisSetup::default().user("~mine:* +@all").unix_socket()).unwrap();
     let mut socket = UnixStream::connect(redis.redis_socket(0)).unwrap();

@@ -20,7 +20,7 @@ fn session(endpoint: &str, timeout: i32) -> (TcpStream, i32, i64) {
 }
 
 #[test]
-#[ignore = "needs ZooKeeper: ./test"]
+#[ignore = "needs: zookeeper; run: gate"]
 fn one_server_grants_sessions_from_two_ticks_to_forty_seconds_and_reports_their_end() {
     let zookeeper = ZooKeeper::start(ZooKeeperSetup::default().client_proxy()).unwrap();
     assert_eq!(zookeeper.leader().unwrap(), 0);
@@ -42,7 +42,7 @@ fn ping(stream: &mut TcpStream) {
 }
 
 #[test]
-#[ignore = "flood: ./test soak"]
+#[ignore = "needs: zookeeper; run: soak-floods"]
 fn sessions_are_listed_while_heartbeats_renew_them() {
     let zookeeper = ZooKeeper::start(ZooKeeperSetup::default()).unwrap();
     let member = zookeeper.member(0).unwrap();
@@ -63,7 +63,7 @@ fn sessions_are_listed_while_heartbeats_renew_them() {
 }
 
 #[test]
-#[ignore = "failover: ./test soak"]
+#[ignore = "needs: zookeeper; run: soak-timing"]
 fn three_servers_have_another_leader_when_theirs_is_killed() {
     let zookeeper = ZooKeeper::start(ZooKeeperSetup::default().nodes(3)).unwrap();
     let first = zookeeper.leader().unwrap();
@@ -75,7 +75,7 @@ fn three_servers_have_another_leader_when_theirs_is_killed() {
 }
 
 #[test]
-#[ignore = "needs ZooKeeper: ./test"]
+#[ignore = "needs: zookeeper; run: gate"]
 fn a_host_may_have_so_many_connections() {
     let zookeeper = ZooKeeper::start(ZooKeeperSetup::default().max_client_cnxns(2)).unwrap();
     let endpoint = zookeeper.endpoints().remove(0);
@@ -85,7 +85,7 @@ fn a_host_may_have_so_many_connections() {
 }
 
 #[test]
-#[ignore = "needs ZooKeeper: ./test"]
+#[ignore = "needs: zookeeper; run: gate"]
 fn with_mutual_tls_it_serves_on_another_port() {
     let zookeeper = ZooKeeper::start(ZooKeeperSetup::default().tls(Tls::Mutual)).unwrap();
     assert!(zookeeper.uri().starts_with("zk+https://127.0.0.1:"), "{}", zookeeper.uri());

@@ -59,7 +59,7 @@ fn the_migration_gate_stays_closed_after_its_database_is_restored() {
 
 #[cfg(feature = "etcd")]
 #[test]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 fn on_etcd() {
     let server = kvdb_servers::Etcd::start(kvdb_servers::EtcdSetup::default()).unwrap();
     let endpoint = server.endpoints().remove(0);
@@ -70,7 +70,7 @@ fn on_etcd() {
 
 #[cfg(feature = "etcd")]
 #[test]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 fn the_program_of_the_readme_writes_only_under_its_lock() {
     use kvdb::prelude::*;
 

@@ -52,14 +52,14 @@ fn survives(uri: &str, restart_server: impl Fn()) {
 }
 
 #[test]
-#[ignore = "kills processes: ./test soak redis"]
+#[ignore = "needs: redis; run: soak-timing"]
 fn on_redis_it_survives_a_deploy_a_kill_and_a_server_restart() {
     let server = kvdb_servers::Redis::start(kvdb_servers::RedisSetup::default()).unwrap();
     survives(&server.uri(), || server.restart().unwrap());
 }
 
 #[test]
-#[ignore = "kills processes: ./test soak etcd"]
+#[ignore = "needs: etcd; run: soak-timing"]
 fn on_etcd_it_survives_a_deploy_a_kill_and_a_server_restart() {
     let server = kvdb_servers::Etcd::start(kvdb_servers::EtcdSetup::default()).unwrap();
     survives(&server.uri(), || server.restart().unwrap());
@@ -72,7 +72,7 @@ fn the_manual_shows_the_program() {
 }
 
 #[test]
-#[ignore = "needs Redis and promtool: ./test redis"]
+#[ignore = "needs: redis, promtool; run: gate"]
 fn the_service_exports_the_metrics_of_the_alert_rules() {
     let server = kvdb_servers::Redis::start(kvdb_servers::RedisSetup::default().without_recovery_delay()).unwrap();
     let replica = start(&server.uri());
@@ -93,7 +93,7 @@ fn the_service_exports_the_metrics_of_the_alert_rules() {
 }
 
 #[test]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "needs: redis; run: gate"]
 fn it_serves_its_probes_and_waits_if_it_starts_in_an_outage() {
     let server = kvdb_servers::Redis::start(kvdb_servers::RedisSetup::default().without_recovery_delay()).unwrap();
     server.member(0).unwrap().kill().unwrap();

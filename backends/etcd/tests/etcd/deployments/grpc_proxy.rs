@@ -10,7 +10,7 @@ use tokio::time::{sleep, timeout};
 use crate::helpers::{LIMIT, backend, ctl, next_value, open, refused, start};
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "run by ./test deployments"]
+#[ignore = "needs: etcd; run: soak-timing"]
 async fn a_keep_alive_does_not_wait_for_the_next_renewal_of_the_proxy() {
     let etcd = start(EtcdSetup::default());
     let proxy = etcd.grpc_proxy().unwrap();
@@ -28,7 +28,7 @@ async fn a_keep_alive_does_not_wait_for_the_next_renewal_of_the_proxy() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "run by ./test deployments"]
+#[ignore = "needs: etcd; run: soak-timing"]
 async fn a_quiet_feed_moves_with_the_store_and_reports_only_a_true_outage() {
     let etcd = start(EtcdSetup::default());
     let proxy = etcd.grpc_proxy().unwrap();
@@ -46,7 +46,7 @@ async fn a_quiet_feed_moves_with_the_store_and_reports_only_a_true_outage() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "run by ./test deployments"]
+#[ignore = "needs: etcd; run: soak-timing"]
 async fn a_watch_starts_in_the_past() {
     let etcd = start(EtcdSetup::default());
     let proxy = etcd.grpc_proxy().unwrap();
@@ -66,7 +66,7 @@ async fn a_watch_starts_in_the_past() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "run by ./test deployments"]
+#[ignore = "needs: etcd; run: soak-timing"]
 async fn a_user_works_before_and_after_authentication_is_switched_on() {
     let etcd = start(EtcdSetup::default());
     let proxy = etcd.grpc_proxy().unwrap();

@@ -25,7 +25,7 @@ async fn feeds(store: &dyn Backend, count: usize) -> Vec<Feed> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs etcd: ./test etcd"]
+#[ignore = "needs: etcd; run: gate"]
 async fn quiet_feeds_take_turns_and_all_get_progress() {
     let etcd = start(EtcdSetup::default());
     let store = backend(&etcd.endpoints(), Options::new().set("watch_progress_interval", "2s")).await.unwrap();
@@ -41,7 +41,7 @@ async fn quiet_feeds_take_turns_and_all_get_progress() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "flood, run by ./test deployments"]
+#[ignore = "needs: etcd; run: soak-floods"]
 async fn a_thousand_watches_and_locks_send_under_ten_requests_a_second() {
     let etcd = start(EtcdSetup::default());
     let kv = open(&etcd.endpoints(), Options::new()).await.unwrap();
@@ -60,7 +60,7 @@ async fn a_thousand_watches_and_locks_send_under_ten_requests_a_second() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "run by ./test deployments"]
+#[ignore = "needs: etcd; run: soak-timing"]
 async fn feeds_do_not_wait_for_their_turns_once_a_member_is_silent() {
     let etcd = start(EtcdSetup::default());
     let port = etcd.endpoints()[0].rsplit(':').next().unwrap().parse().unwrap();
@@ -77,7 +77,7 @@ async fn feeds_do_not_wait_for_their_turns_once_a_member_is_silent() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "run by ./test deployments"]
+#[ignore = "needs: etcd; run: soak-timing"]
 async fn a_feed_from_the_present_revision_reports_no_outage() {
     let etcd = start(EtcdSetup::default());
     let store = backend(&etcd.endpoints(), Options::new().set("watch_progress_interval", "2s")).await.unwrap();

@@ -8,7 +8,7 @@ use kvdb_servers::EtcdSetup;
 use crate::helpers::{open, start, until};
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "flood, run by ./test deployments"]
+#[ignore = "needs: etcd; run: soak-floods"]
 async fn a_thousand_writes_leave_nine_leases() {
     let etcd = start(EtcdSetup::default());
     let kv = open(&etcd.endpoints(), Options::new()).await.unwrap();

@@ -15,4 +15,4 @@ const STORE: Store = Store {
     start: || crate::helpers::start(EtcdSetup::default()).cluster,
 };
 
-kvdb_test_helpers::silence_tests!(STORE);
+kvdb_test_helpers::silence_tests!(STORE, "needs: etcd; run: soak-timing");

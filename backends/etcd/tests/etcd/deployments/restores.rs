@@ -42,7 +42,7 @@ impl Scene {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "run by ./test deployments"]
+#[ignore = "needs: etcd; run: soak-timing"]
 async fn a_live_value_goes_back_with_the_store() {
     for flags in [OTHER_ID, &[], &["--bump-revision=1000000", "--mark-compacted"]] {
         let scene = Scene::new().await;
@@ -54,7 +54,7 @@ async fn a_live_value_goes_back_with_the_store() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "run by ./test deployments"]
+#[ignore = "needs: etcd; run: soak-timing"]
 async fn a_live_value_goes_back_behind_a_proxy_that_hides_the_break() {
     let scene = Scene::new().await;
     let proxy = scene.etcd.grpc_proxy().unwrap();
@@ -65,7 +65,7 @@ async fn a_live_value_goes_back_behind_a_proxy_that_hides_the_break() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "run by ./test deployments"]
+#[ignore = "needs: etcd; run: soak-timing"]
 async fn a_mirror_goes_back_with_the_store_only_if_it_may_delete() {
     for flags in [OTHER_ID, &[]] {
         let (scene, target) = (Scene::new().await, start(EtcdSetup::default()));
@@ -85,7 +85,7 @@ async fn a_mirror_goes_back_with_the_store_only_if_it_may_delete() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "run by ./test deployments"]
+#[ignore = "needs: etcd; run: soak-timing"]
 async fn a_watch_fails_or_delivers_another_value_of_the_same_revision() {
     let scene = Scene::new().await;
     let mut failing = scene.kv.watch_tree("dir").await.unwrap();
@@ -99,7 +99,7 @@ async fn a_watch_fails_or_delivers_another_value_of_the_same_revision() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "run by ./test deployments"]
+#[ignore = "needs: etcd; run: soak-timing"]
 async fn a_lower_term_shows_a_restore() {
     let scene = Scene::new().await;
     scene.etcd.restart().unwrap();

@@ -166,13 +166,13 @@ async fn reads_are_sent_elsewhere(fault: Fault) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timing: ./test soak etcd"]
+#[ignore = "needs: etcd; run: soak-timing"]
 async fn reads_leave_a_member_that_is_cut_from_its_peers() {
     reads_are_sent_elsewhere(Fault::Cut).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timing: ./test soak etcd"]
+#[ignore = "needs: etcd; run: soak-timing"]
 async fn the_first_write_at_a_member_that_has_lost_its_leader_is_done_by_another_one() {
     let cluster = Cluster::steady();
     let handles = cluster.open_each(&Options::new().timeout(LIMIT)).await;
@@ -202,13 +202,13 @@ async fn watches_move(cluster: Cluster, fault: Fault) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timing: ./test soak etcd"]
+#[ignore = "needs: etcd; run: soak-timing"]
 async fn a_watch_leaves_a_frozen_member() {
     watches_move(Cluster::steady(), Fault::Frozen).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timing: ./test soak etcd"]
+#[ignore = "needs: etcd; run: soak-timing"]
 async fn calls_with_a_short_timeout_leave_a_frozen_member() {
     let cluster = Cluster::steady();
     let patient = Options::new().timeout(LIMIT).set("keep_alive_time", "1h").set("keep_alive_timeout", "1h");
@@ -222,7 +222,7 @@ async fn calls_with_a_short_timeout_leave_a_frozen_member() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timing: ./test soak etcd"]
+#[ignore = "needs: etcd; run: soak-timing"]
 async fn a_user_without_rights_outside_of_its_domain_leaves_a_frozen_member() {
     let cluster = Cluster::steady();
     for line in [
@@ -247,37 +247,37 @@ mod deployments {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "run by ./test deployments"]
+    #[ignore = "needs: etcd; run: soak-timing"]
     async fn holders_outlive_a_member_that_is_cut_from_its_peers() {
         holders_go_on(Fault::Cut, Tls::Off).await;
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "run by ./test deployments"]
+    #[ignore = "needs: etcd; run: soak-timing"]
     async fn holders_with_tls_outlive_a_member_that_is_cut_from_its_peers() {
         holders_go_on(Fault::Cut, Tls::Server).await;
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "run by ./test deployments"]
+    #[ignore = "needs: etcd; run: soak-timing"]
     async fn holders_with_tls_outlive_a_frozen_member() {
         holders_go_on(Fault::Frozen, Tls::Server).await;
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "run by ./test deployments"]
+    #[ignore = "needs: etcd; run: soak-timing"]
     async fn holders_outlive_a_dead_member() {
         holders_go_on(Fault::Dead, Tls::Off).await;
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "run by ./test deployments"]
+    #[ignore = "needs: etcd; run: soak-timing"]
     async fn reads_leave_a_frozen_member() {
         reads_are_sent_elsewhere(Fault::Frozen).await;
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "run by ./test deployments"]
+    #[ignore = "needs: etcd; run: soak-timing"]
     async fn a_watch_leaves_a_member_that_is_cut_from_its_peers() {
         watches_move(Cluster::stock(Tls::Off), Fault::Cut).await;
     }

@@ -73,7 +73,7 @@ async fn reply_at(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timing: ./test soak etcd"]
+#[ignore = "needs: etcd; run: soak-timing"]
 async fn puts_wait_for_a_member_that_pauses_behind_a_gateway() {
     let end_of_pause = Instant::now() + Duration::from_secs(6);
     let gateway = Gateway::start(move |_| end_of_pause).await;
@@ -90,7 +90,7 @@ async fn a_get_is_sent_again_if_a_gateway_has_passed_it_to_a_frozen_member() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timing: ./test soak etcd"]
+#[ignore = "needs: etcd; run: soak-timing"]
 async fn a_member_that_is_always_slow_is_not_checked_for_each_call() {
     let gateway = Gateway::start(|_| Instant::now() + Duration::from_millis(800)).await;
     gateway.get().await;
@@ -108,7 +108,7 @@ async fn a_member_that_is_always_slow_is_not_checked_for_each_call() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "timing: ./test soak etcd"]
+#[ignore = "needs: etcd; run: soak-timing"]
 async fn a_get_that_is_not_polled_for_a_while_is_sent_once() {
     let gateway = Gateway::start(|_| Instant::now()).await;
     gateway.get().await;

@@ -178,7 +178,7 @@ async fn everything_moves(form: Form, fault: Fault) {
 macro_rules! failovers {
     ($($name:ident: $form:ident, $fault:ident;)*) => {$(
         #[tokio::test(flavor = "multi_thread")]
-        #[ignore = "run by ./test deployments"]
+        #[ignore = "needs: redis; run: soak-timing"]
         async fn $name() {
             everything_moves(Form::$form, Fault::$fault).await;
         }
@@ -222,7 +222,7 @@ async fn holders_do_not_overlap(form: Form, fault: Fault) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "run by ./test deployments"]
+#[ignore = "needs: redis; run: soak-timing"]
 async fn holders_do_not_overlap_with_sentinels() {
     for fault in [Fault::Planned, Fault::Kill, Fault::Partition] {
         holders_do_not_overlap(Form::Sentinel, fault).await;
@@ -230,7 +230,7 @@ async fn holders_do_not_overlap_with_sentinels() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "run by ./test deployments"]
+#[ignore = "needs: redis; run: soak-timing"]
 async fn holders_do_not_overlap_in_a_cluster() {
     for fault in [Fault::Kill, Fault::Partition] {
         holders_do_not_overlap(Form::Cluster, fault).await;
@@ -239,7 +239,7 @@ async fn holders_do_not_overlap_in_a_cluster() {
 
 /// The others may replace a primary before it notices the partition. Here it does not notice during the test.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "run by ./test deployments"]
+#[ignore = "needs: redis; run: soak-timing"]
 async fn a_node_that_hears_no_majority_renews_no_lock() {
     let deployment = Deployment::start(Form::Cluster, RedisSetup::default());
     let servers = &deployment.servers;
@@ -257,7 +257,7 @@ async fn a_node_that_hears_no_majority_renews_no_lock() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "run by ./test deployments"]
+#[ignore = "needs: redis; run: soak-timing"]
 async fn one_bad_sentinel_does_no_harm_and_a_lost_majority_ends_locks() {
     let deployment = Deployment::start(Form::Sentinel, RedisSetup::default());
     let sentinels = &deployment.servers.sentinels;
@@ -298,7 +298,7 @@ async fn one_bad_sentinel_does_no_harm_and_a_lost_majority_ends_locks() {
 
 #[cfg(any(feature = "tls", feature = "tls-ring"))]
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "run by ./test deployments"]
+#[ignore = "needs: redis; run: soak-timing"]
 async fn passwords_and_tls_work_on_announced_addresses() {
     for form in [Form::Sentinel, Form::Cluster] {
         let setup = RedisSetup::default().auth().tls(Tls::Server).sentinel_config("user watcher on >other +@all");
@@ -324,7 +324,7 @@ async fn passwords_and_tls_work_on_announced_addresses() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "run by ./test deployments"]
+#[ignore = "needs: redis; run: soak-timing"]
 async fn a_write_without_a_reply_is_not_repeated() {
     for form in [Form::Sentinel, Form::Cluster] {
         let deployment = Deployment::start(form, RedisSetup::default());
@@ -351,7 +351,7 @@ async fn a_write_without_a_reply_is_not_repeated() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "run by ./test deployments"]
+#[ignore = "needs: redis; run: soak-timing"]
 async fn a_lock_is_renewed_while_a_migration_stands_still() {
     let deployment = Deployment::start(Form::Cluster, RedisSetup::default());
     let delay = 2 * DELAY;

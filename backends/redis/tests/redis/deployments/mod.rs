@@ -15,10 +15,10 @@ const STORE: Store = Store {
     start: || kvdb_servers::Redis::start(kvdb_servers::RedisSetup::default()).unwrap().cluster,
 };
 
-kvdb_test_helpers::silence_tests!(STORE);
+kvdb_test_helpers::silence_tests!(STORE, "needs: redis; run: soak-timing");
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "run by ./test deployments"]
+#[ignore = "needs: redis; run: soak-timing"]
 async fn a_slow_connection_is_kept() {
     const VALUE_BYTES: u64 = 480_000;
     let server = Server::start(&[]);
@@ -55,7 +55,7 @@ async fn a_slow_connection_is_kept() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "run by ./test deployments"]
+#[ignore = "needs: redis; run: soak-timing"]
 async fn a_late_script_of_a_call_that_was_given_up_leaves_no_lock() {
     let server = Server::start(&[]);
     let slow = server.proxy();
@@ -81,7 +81,7 @@ async fn a_late_script_of_a_call_that_was_given_up_leaves_no_lock() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "run by ./test deployments"]
+#[ignore = "needs: redis; run: soak-timing"]
 async fn an_idle_handle_sends_little_with_a_watch_and_nothing_without() {
     let server = Server::start(&[]);
     let way = server.proxy();

@@ -169,7 +169,7 @@ impl Stores {
 }
 
 #[tokio::test]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "needs: redis; run: gate"]
 async fn random_calls_have_the_results_and_the_effects_of_the_release() {
     let mut stores = Stores::start(released::SCRIPT);
     for seed in seeds() {
@@ -179,7 +179,7 @@ async fn random_calls_have_the_results_and_the_effects_of_the_release() {
 }
 
 #[tokio::test]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "needs: redis; run: gate"]
 async fn calls_at_the_size_limits_have_the_results_and_the_effects_of_the_release() {
     let mut stores = Stores::start(released::SCRIPT);
     let mut calls = calls::at_the_limits().into_iter();
@@ -188,7 +188,7 @@ async fn calls_at_the_size_limits_have_the_results_and_the_effects_of_the_releas
 }
 
 #[tokio::test]
-#[ignore = "needs Redis: ./test redis"]
+#[ignore = "needs: redis; run: gate"]
 async fn the_comparison_finds_seeded_bugs() {
     let bugs = [
         // Only a reply shows this bug.

@@ -138,7 +138,7 @@ fn check_redis(name: &str, password: &str, database: u32) {
 }
 
 #[test]
-#[ignore = "many processes: ./test command"]
+#[ignore = "run: gate"]
 fn a_healthy_file() {
     check(&Store::new("file healthy", "redb:app.redb?shared=true"));
 }
@@ -149,25 +149,25 @@ fn a_file_whose_directory_is_a_file() {
 }
 
 #[test]
-#[ignore = "needs a server: ./test command"]
+#[ignore = "needs: servers; run: gate"]
 fn a_healthy_server() {
     check_redis("redis healthy", Redis::PASSWORD, 0);
 }
 
 #[test]
-#[ignore = "needs a server: ./test command"]
+#[ignore = "needs: servers; run: gate"]
 fn a_database_that_the_server_does_not_have() {
     check_redis("redis misconfigured", Redis::PASSWORD, 99);
 }
 
 #[test]
-#[ignore = "needs a server: ./test command"]
+#[ignore = "needs: servers; run: gate"]
 fn a_refused_login() {
     check_redis("redis login", "wrong", 0);
 }
 
 #[test]
-#[ignore = "needs the client of a server: ./test command"]
+#[ignore = "needs: servers; run: gate"]
 fn a_server_that_is_down() {
     // A bound port that does not listen refuses connections, and no other test can take it.
     let socket = tokio::net::TcpSocket::new_v4().unwrap();

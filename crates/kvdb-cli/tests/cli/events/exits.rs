@@ -117,7 +117,7 @@ fn wait_all_keeps_the_lock(background: &str) {
 }
 
 #[test]
-#[ignore = "needs process ids of its own, by unshare: ./test command"]
+#[ignore = "needs: unshare; run: gate"]
 fn row_20_the_first_process_of_a_container_reaps_orphans_and_exits_with_a_code() {
     let container = "unshare --map-root-user --pid --fork --kill-child --mount-proc";
     let orphan = "(sh -c 'sleep 0.1; echo $$ >orphan' &); until [ -s orphan ]; do sleep 0.03; done; read p <orphan";
@@ -135,7 +135,7 @@ fn row_20_the_first_process_of_a_container_reaps_orphans_and_exits_with_a_code()
 
 /// As under `nsenter`, and under the init of some virtual machines.
 #[test]
-#[ignore = "needs process ids of its own, by unshare: ./test command"]
+#[ignore = "needs: unshare; run: gate"]
 fn a_file_is_opened_although_the_leaders_of_the_session_and_the_group_have_no_id() {
     let kvdb = crate::command::Kvdb::new();
     let mut unshare = std::process::Command::new("unshare");

@@ -278,7 +278,7 @@ fn row_18_the_prompt_of_locks_break_announces_the_kill() {
 
 /// kvdb runs as one ordinary user. A set-uid copy of `setpriv`, which only that user can reach, stands for `sudo -u`.
 #[test]
-#[ignore = "needs root, and depends on timing: ./test soak"]
+#[ignore = "needs: root; run: soak-timing"]
 fn row_19_kvdb_warns_of_a_process_of_another_user_and_reports_that_it_runs_on() {
     const USER: u32 = 60_001;
     assert!(geteuid().is_root(), "only root can be several users");

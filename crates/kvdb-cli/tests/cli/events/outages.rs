@@ -20,7 +20,7 @@ fn the_conflict_exit_code_is_that_of_a_busy_lock_alone() {
 }
 
 #[test]
-#[ignore = "needs a server: ./test command"]
+#[ignore = "needs: servers; run: gate"]
 fn the_conflict_exit_code_is_not_that_of_a_recovery_delay_or_of_a_silent_store() {
     let server = kvdb_servers::Redis::start(kvdb_servers::RedisSetup::default()).unwrap();
     let proxy = kvdb_servers::Proxy::start(server.member(0).unwrap().port()).unwrap();
@@ -36,7 +36,7 @@ fn the_conflict_exit_code_is_not_that_of_a_recovery_delay_or_of_a_silent_store()
 }
 
 #[test]
-#[ignore = "needs a server: ./test command"]
+#[ignore = "needs: servers; run: gate"]
 fn row_27_commands_wait_for_a_store_that_starts_late() {
     let server = kvdb_servers::Etcd::start(kvdb_servers::EtcdSetup::default().client_proxy()).unwrap();
     let member = server.member(0).unwrap();

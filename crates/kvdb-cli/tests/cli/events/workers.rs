@@ -105,7 +105,7 @@ fn row_22_a_signal_to_the_job_alone_uses_up_a_try() {
 }
 
 #[test]
-#[ignore = "timing: ./test soak redb"]
+#[ignore = "needs: redb; run: soak-timing"]
 fn row_22_a_busy_worker_that_is_stopped_at_any_moment_leaves_no_job_claimed_or_dead() {
     let kvdb = Kvdb::new();
     let _server = serve(&kvdb);
@@ -124,7 +124,7 @@ fn row_22_a_busy_worker_that_is_stopped_at_any_moment_leaves_no_job_claimed_or_d
 }
 
 #[test]
-#[ignore = "needs a server: ./test command"]
+#[ignore = "needs: servers; run: gate"]
 fn row_22_a_stopped_worker_waits_for_the_slow_reply_to_its_claim_and_gives_the_job_back() {
     let server = kvdb_servers::Redis::start(kvdb_servers::RedisSetup::default()).unwrap();
     let port = server.member(0).unwrap().port();

@@ -85,7 +85,7 @@ fn scripts_of_0_1_8_work() {
 }
 
 #[test]
-#[ignore = "needs servers: ./test command"]
+#[ignore = "needs: servers; run: gate"]
 fn scripts_of_75ab508_and_48c1b1e_work_on_servers() {
     let etcd = Etcd::start(EtcdSetup::default().auth()).unwrap();
     let consul = Consul::start(ConsulSetup::default().acl()).unwrap();
@@ -107,7 +107,7 @@ fn scripts_of_75ab508_and_48c1b1e_work_on_servers() {
 }
 
 #[test]
-#[ignore = "needs the etcd server: ./test command"]
+#[ignore = "needs: servers; run: gate"]
 fn scripts_that_administer_etcd_work() {
     let etcd = Etcd::start(EtcdSetup::default().auth()).unwrap();
     let endpoint = etcd.endpoints().swap_remove(0);

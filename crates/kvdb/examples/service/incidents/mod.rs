@@ -38,19 +38,19 @@ async fn fail<T>(_: T) -> Result<(), &'static str> {
 }
 
 #[test]
-#[ignore = "needs promtool: ./test redis"]
+#[ignore = "needs: redis, promtool; run: gate"]
 fn the_alert_rules_fire_if_all_jobs_hang() {
     assert_fires(&["KvdbQueueStalled", "KvdbJobsFail"], async |scene| scene.cause(Trouble::Stall("sent/")));
 }
 
 #[test]
-#[ignore = "needs promtool: ./test redis"]
+#[ignore = "needs: redis, promtool; run: gate"]
 fn the_alert_rules_fire_if_all_jobs_fail() {
     assert_fires(&["KvdbJobsFail"], async |scene| scene.cause(Trouble::Refuse("sent/", ErrorKind::InvalidArgument)));
 }
 
 #[test]
-#[ignore = "needs promtool: ./test redis"]
+#[ignore = "needs: redis, promtool; run: gate"]
 fn the_alert_rules_fire_if_a_nightly_job_fails_or_hangs() {
     assert_fires(&["KvdbJobOverdue", "KvdbJobsFail"], async |scene| {
         let nightly = Once::new(&scene.service().kv, "nightly").every(DAY);
@@ -73,7 +73,7 @@ async fn late_job(scene: &Scene<'_>, period: Duration, delay: Duration) -> anyho
 }
 
 #[test]
-#[ignore = "needs promtool: ./test redis"]
+#[ignore = "needs: redis, promtool; run: gate"]
 fn the_alert_rules_are_silent_for_a_nightly_job_that_succeeds_late() {
     for minutes in [2, 10] {
         let nightly = record(CALM + SOON, async |scene| {
@@ -86,13 +86,13 @@ fn the_alert_rules_are_silent_for_a_nightly_job_that_succeeds_late() {
 }
 
 #[test]
-#[ignore = "needs promtool: ./test redis"]
+#[ignore = "needs: redis, promtool; run: gate"]
 fn the_alert_rules_fire_if_most_attempts_of_a_frequent_job_fail() {
     assert_fires(&["KvdbJobsFail"], async |scene| late_job(scene, MINUTE, MINUTE / 6).await);
 }
 
 #[test]
-#[ignore = "needs promtool: ./test redis"]
+#[ignore = "needs: redis, promtool; run: gate"]
 fn the_alert_rules_fire_if_the_leader_or_one_shard_fails() {
     for key in ["Key(scheduled)", "offsets/7"] {
         assert_fires(&["KvdbWorkFails", "KvdbNoProgress"], async |scene| {
@@ -102,7 +102,7 @@ fn the_alert_rules_fire_if_the_leader_or_one_shard_fails() {
 }
 
 #[test]
-#[ignore = "needs promtool: ./test redis"]
+#[ignore = "needs: redis, promtool; run: gate"]
 fn the_alert_rules_fire_if_all_replicas_are_down() {
     assert_fires(&["KvdbServiceDown"], async |scene| {
         scene.kill();
@@ -111,7 +111,7 @@ fn the_alert_rules_fire_if_all_replicas_are_down() {
 }
 
 #[test]
-#[ignore = "needs promtool: ./test redis"]
+#[ignore = "needs: redis, promtool; run: gate"]
 fn the_alert_rules_fire_if_all_replicas_restart_during_an_outage() {
     assert_fires(&["KvdbNotStarted", "KvdbStoreUnreachable"], async |scene| {
         scene.sim.outage();
@@ -121,7 +121,7 @@ fn the_alert_rules_fire_if_all_replicas_restart_during_an_outage() {
 }
 
 #[test]
-#[ignore = "needs promtool: ./test redis"]
+#[ignore = "needs: redis, promtool; run: gate"]
 fn the_alert_rules_fire_for_a_crash_loop_beside_a_healthy_replica() {
     let crashing = record(CALM + SOON, async |scene| {
         loop {
@@ -135,7 +135,7 @@ fn the_alert_rules_fire_for_a_crash_loop_beside_a_healthy_replica() {
 }
 
 #[test]
-#[ignore = "needs promtool: ./test redis"]
+#[ignore = "needs: redis, promtool; run: gate"]
 fn the_alert_rules_fire_if_the_configuration_does_not_decode() {
     assert_fires(&["KvdbUnusableConfiguration"], async |scene| {
         scene.service().kv.put("config/greeting", "no JSON").await?;
@@ -144,7 +144,7 @@ fn the_alert_rules_fire_if_the_configuration_does_not_decode() {
 }
 
 #[test]
-#[ignore = "needs promtool: ./test redis"]
+#[ignore = "needs: redis, promtool; run: gate"]
 fn the_alert_rules_fire_if_a_clock_was_ahead() {
     assert_fires(&["KvdbJobOverdue"], async |scene| {
         Ok(Once::new(&scene.service().kv, "report").reset(Some(u64::from(u32::MAX))).await?)
@@ -168,13 +168,13 @@ async fn take_a_minute(_: RunningJob) -> kvdb::Result<()> {
 }
 
 #[test]
-#[ignore = "needs promtool: ./test redis"]
+#[ignore = "needs: redis, promtool; run: gate"]
 fn the_alert_rules_fire_if_the_backlog_of_a_second_queue_grows() {
     assert_fires(&["KvdbJobsWaitTooLong"], async |scene| second_queue(scene, take_a_minute).await);
 }
 
 #[test]
-#[ignore = "needs promtool: ./test redis"]
+#[ignore = "needs: redis, promtool; run: gate"]
 fn the_alert_rules_fire_if_every_job_snoozes() {
     assert_fires(&["KvdbJobsOnlySnooze"], async |scene| {
         second_queue(scene, async |job| job.snooze(120 * MINUTE).await).await
@@ -182,7 +182,7 @@ fn the_alert_rules_fire_if_every_job_snoozes() {
 }
 
 #[test]
-#[ignore = "needs promtool: ./test redis"]
+#[ignore = "needs: redis, promtool; run: gate"]
 fn the_alert_rules_are_silent_for_a_batch_that_drains_in_20_minutes() {
     let nightly = record(CALM + SOON, async |scene| {
         scene.start()?;
@@ -220,13 +220,13 @@ async fn ordinary_life(scene: &Scene<'_>) -> anyhow::Result<()> {
 }
 
 #[test]
-#[ignore = "needs promtool: ./test redis"]
+#[ignore = "needs: redis, promtool; run: gate"]
 fn the_alert_rules_are_silent_for_a_healthy_service() {
     assert_alerts(&[record(CALM + SOON, ordinary_life).of("healthy", "a")], &[]);
 }
 
 #[test]
-#[ignore = "slow, and needs promtool: ./test soak redis"]
+#[ignore = "needs: redis, promtool; run: soak-load"]
 fn the_alert_rules_are_silent_for_a_healthy_day() {
     assert_alerts(&[record(24 * 60, ordinary_life).of("healthy", "a")], &[]);
 }

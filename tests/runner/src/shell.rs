@@ -1,0 +1,129 @@
+//! Starts other programs with the run's environment, and ends them if the runner is interrupted.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsStr;
+use std::io::{self, IsTerminal as _};
+use std::os::unix::process::CommandExt as _;
+use std::process::{Child, Command, Stdio};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use anyhow::{Context as _, Result, ensure};
+use rustix::process::{Pid, Signal, kill_process_group};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+use signal_hook::iterator::Signals;
+use wait4::{ResUse, Wait4 as _};
+
+/// The ids of the running children, each of which leads a process group.
+static GROUPS: Mutex<BTreeSet<u32>> = Mutex::new(BTreeSet::new());
+
+/// Returns one of the runner's own environment variables, unless it is unset or empty.
+pub fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.is_empty())
+}
+
+/// Changes to the environment. `None` removes a variable.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Shell(BTreeMap<&'static str, Option<String>>);
+
+impl Shell {
+    pub fn new() -> Self {
+        let mut shell = Self::default();
+        // An inherited phase would silently narrow the run.
+        shell.unset("KVDB_TEST_PHASE");
+        // A disk that is busy with other work can stall a server for seconds.
+        if shared_memory_has_room() {
+            shell.set_default("KVDB_SERVERS_DATA", "/dev/shm");
+        }
+        shell
+    }
+
+    pub fn set(&mut self, name: &'static str, value: impl ToString) {
+        self.0.insert(name, Some(value.to_string()));
+    }
+
+    pub fn set_default(&mut self, name: &'static str, value: impl ToString) {
+        if self.get(name).is_none() {
+            self.set(name, value);
+        }
+    }
+
+    pub fn unset(&mut self, name: &'static str) {
+        self.0.insert(name, None);
+    }
+
+    pub fn get(&self, name: &str) -> Option<String> {
+        self.0.get(name).cloned().unwrap_or_else(|| variable(name))
+    }
+
+    /// Makes the test programs run the soak's cases with a fresh seed. Returns the line that tells the user this seed.
+    pub fn start_soak(&mut self) -> String {
+        self.set("KVDB_TEST_SOAK", 1);
+        self.set_default("KVDB_SEED", fastrand::u32(..1 << 30));
+        format!("To repeat this run, set KVDB_SEED={}", self.get("KVDB_SEED").unwrap_or_default())
+    }
+
+    pub fn command(&self, program: impl AsRef<OsStr>) -> Command {
+        let mut command = Command::new(program);
+        for (name, value) in &self.0 {
+            match value {
+                Some(value) => command.env(name, value),
+                None => command.env_remove(name),
+            };
+        }
+        command
+    }
+}
+
+fn shared_memory_has_room() -> bool {
+    const NEEDED: u64 = 6 << 30;
+    rustix::fs::access("/dev/shm", rustix::fs::Access::WRITE_OK).is_ok()
+        && rustix::fs::statvfs("/dev/shm").is_ok_and(|disk| disk.f_bavail.saturating_mul(disk.f_frsize) > NEEDED)
+}
+
+/// Runs a short command, and returns its standard output.
+pub fn output(command: &mut Command) -> Result<String> {
+    let output = command.stdin(Stdio::null()).output().with_context(|| format!("cannot start {command:?}"))?;
+    ensure!(output.status.success(), "{command:?} has failed: {}", String::from_utf8_lossy(&output.stderr));
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+/// A child with its own process group, which lets an interruption reach everything that the child has started.
+pub struct Group(Child);
+
+impl Group {
+    /// Takes the command by value, because it may hold the write end of a pipe open.
+    pub fn spawn(mut command: Command) -> Result<Self> {
+        let mut groups = groups();
+        let spawned = command.stdin(Stdio::null()).process_group(0).spawn();
+        let child = spawned.with_context(|| format!("cannot start {command:?}"))?;
+        groups.insert(child.id());
+        Ok(Self(child))
+    }
+
+    pub fn wait(mut self) -> io::Result<ResUse> {
+        let usage = self.0.wait4();
+        groups().remove(&self.0.id());
+        usage
+    }
+}
+
+fn groups() -> MutexGuard<'static, BTreeSet<u32>> {
+    GROUPS.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Makes Ctrl-C, TERM and a closed terminal end every [`Group`], and then the runner. Servers end with their test program.
+pub fn end_groups_on_signals() -> io::Result<()> {
+    // `nohup` leaves a program no terminal, and a handler would undo its protection.
+    let has_terminal = io::stdin().is_terminal() || io::stdout().is_terminal() || io::stderr().is_terminal();
+    let mut signals = Signals::new([SIGINT, SIGTERM].into_iter().chain(has_terminal.then_some(SIGHUP)))?;
+    std::thread::spawn(move || {
+        let Some(signal) = signals.forever().next() else { return };
+        // The lock is held until the process ends, so that no lane starts another job.
+        let groups = groups();
+        for group in groups.iter().filter_map(|id| Pid::from_raw(id.cast_signed())) {
+            let _ = kill_process_group(group, Signal::TERM);
+        }
+        let _ = signal_hook::low_level::emulate_default_handler(signal);
+    });
+    Ok(())
+}
