@@ -14,7 +14,7 @@ use crate::stores::UNITS;
 use crate::tags::{Tag, Tagged as _};
 use crate::{Phase, Tier};
 
-/// Neither memory nor the simulator can stand for a store with these capabilities.
+/// Memory and the simulator can't imitate these lock layouts, so their tests need a real server.
 const FOREIGN_LOCKS: Capabilities = Capabilities::ETCD_LOCKS.union(Capabilities::PORTWORX_LOCKS);
 
 type ByName = LazyLock<HashMap<&'static str, &'static Test>>;

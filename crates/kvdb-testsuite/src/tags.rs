@@ -9,12 +9,13 @@ use crate::Test;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Tag {
-    /// A stall of the machine can fail the test. Only the soak's timing phase runs it on the real clock. The other runs have
-    /// it in paused time, if the simulator can run it.
+    /// A stall of the machine can fail the test. Only the soak's timing phase runs it on the real clock. Other runs include
+    /// it only on the simulator, with a paused clock.
     Timing,
     /// The test is in every run, but also checks a short deadline in the soak. It calls `engine::checks_timing`.
     TimingInSoak,
-    /// The test floods its store, or waits long for it. Outside the soak, it runs only on memory.
+    /// The test floods its store, or waits long for it. Outside the soak, it runs only on memory. In the
+    /// fault tests, this tag only selects the soak's `load` phase.
     Heavy,
     /// The test is about the engine's own logic, so only the soak runs it on servers.
     EngineLogic,
@@ -24,7 +25,7 @@ pub enum Tag {
     NotSimulated,
     /// The test checks a bound of the engine with many writes, so the stores in this process are enough.
     NotOnServers,
-    /// The test doesn't run under a wrapper, because it takes long and is about the store, or calls the backend directly.
+    /// The test doesn't run under a wrapper. Either it is slow and tests only the store, or it calls the backend directly.
     NotWrapped,
     /// The test relies on the records of kvdb's own lock layout.
     KvdbLayout,

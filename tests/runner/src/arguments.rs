@@ -53,7 +53,7 @@ pub enum Shortcut {
 #[command(disable_help_flag = true)]
 pub struct Forwarded {
     #[arg(allow_hyphen_values = true, trailing_var_arg = true)]
-    pub arguments: Vec<String>,
+    arguments: Vec<String>,
 }
 
 impl Arguments {

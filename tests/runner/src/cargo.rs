@@ -47,12 +47,13 @@ pub fn programs(shell: &Shell, packages: &[String], stores: &Stores) -> Result<V
         let package = package.context("cargo has built a test outside the workspace")?;
         let directory = package.manifest_path.parent().context("a manifest has no directory")?;
         let target = artifact.target;
+        let default_features = package.features.get("default").map_or(&[][..], Vec::as_slice);
         let mut program = Program {
             label: format!("{} {}", directory.strip_prefix(&metadata.workspace_root)?, target.name),
             directory: directory.into(),
             executable: executable.into(),
             is_in_cargo_test: metadata.workspace_default_members.contains(&package.id)
-                && target.required_features.is_empty(),
+                && target.required_features.iter().all(|feature| default_features.contains(feature)),
             declaration: declarations(package)?.remove(&target.name).unwrap_or_default(),
             marked: Vec::new(),
         };

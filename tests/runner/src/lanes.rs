@@ -1,20 +1,20 @@
 //! Runs jobs concurrently. Most tests wait for TTLs and elections, so there are more *lanes* than a small machine has cores.
 
 use std::fs::{self, File};
-use std::io::Write as _;
+use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 
 use crate::marks::Run;
 use crate::programs::Seeds;
 use crate::selection::{Job, Kind};
 use crate::shell::{Group, Shell};
 
-/// A directory that doesn't exist. A test that starts a server without being marked fails on it.
+/// A servers directory that doesn't exist, so that an unmarked test fails if it starts a server.
 pub const NO_SERVERS: &str = "target/test-logs/only-marked-tests-have-servers";
 
 /// A job with its environment.
@@ -95,7 +95,7 @@ impl<'a> Task<'a> {
 
 /// Runs all tasks, and prints a row as each one ends. Returns their outcomes in the order of the tasks.
 pub fn run(tasks: &[Task<'_>], lanes: usize, directory: &Path) -> Result<Vec<Outcome>> {
-    println!("The output of the running programs is in {}.\n{}", directory.display(), Outcome::HEADING);
+    writeln!(io::stdout(), "The output of the running programs is in {}.\n{}", directory.display(), Outcome::HEADING)?;
     let waiting = Mutex::new(tasks.iter().enumerate());
     let next = || waiting.lock().unwrap_or_else(PoisonError::into_inner).next();
     let ended = Mutex::new(Vec::new());
@@ -104,15 +104,20 @@ pub fn run(tasks: &[Task<'_>], lanes: usize, directory: &Path) -> Result<Vec<Out
             scope.spawn(|| {
                 while let Some((index, task)) = next() {
                     let outcome = task.execute(directory.join(format!("{}-{index}.txt", task.run)));
-                    if let Ok(outcome) = &outcome {
-                        println!("{}", outcome.row());
-                    }
+                    let is_shown =
+                        outcome.as_ref().is_ok_and(|outcome| writeln!(io::stdout(), "{}", outcome.row()).is_ok());
                     ended.lock().unwrap_or_else(PoisonError::into_inner).push((index, outcome));
+                    if !is_shown {
+                        // The error, or the closed stdout, fails the run when this function has returned.
+                        break;
+                    }
                 }
             });
         }
     });
     let mut ended = ended.into_inner().unwrap_or_else(PoisonError::into_inner);
     ended.sort_by_key(|(index, _)| *index);
-    ended.into_iter().map(|(_, outcome)| outcome).collect()
+    let outcomes: Vec<Outcome> = ended.into_iter().map(|(_, outcome)| outcome).collect::<Result<_>>()?;
+    ensure!(outcomes.len() == tasks.len(), "some test programs have not run");
+    Ok(outcomes)
 }

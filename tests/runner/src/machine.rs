@@ -73,21 +73,26 @@ impl Machine {
         }
     }
 
-    pub fn check_root(&mut self) {
-        if self.is_linux && self.missing.contains(&Need::Root) {
-            self.skip("root", "some tests of the CLI act as several users. Run them as root.");
+    /// Records that tests are skipped if `need` is a privilege that this user lacks.
+    pub fn check_privilege(&mut self, need: &Need) {
+        if !self.is_linux || !self.missing.contains(need) {
+            return;
         }
-    }
-
-    pub fn check_namespaces(&mut self) {
-        if self.is_linux && self.missing.contains(&Need::Unshare) {
-            let advice = "the tests of full disks and of containers need user namespaces. Allow them, or run as root.";
-            self.skip("unshare", advice);
+        match need {
+            Need::Root => self.skip("root", "some tests of the CLI act as several users. Run them as root."),
+            Need::Unshare => {
+                let advice =
+                    "the tests of full disks and of containers need user namespaces. Allow them, or run as root.";
+                self.skip("unshare", advice);
+            }
+            Need::Store(_) | Need::Servers | Need::Server(_) | Need::Linux => {}
         }
     }
 
     fn skip(&mut self, what: &str, advice: &str) {
-        self.skipped.push(Skipped { what: what.to_owned(), advice: advice.to_owned() });
+        if !self.skipped_names().contains(&what) {
+            self.skipped.push(Skipped { what: what.to_owned(), advice: advice.to_owned() });
+        }
     }
 
     /// Returns whether the CLI's tests of signals will fail. They are part of `cargo test`, so they can't be skipped.

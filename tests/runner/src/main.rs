@@ -20,6 +20,7 @@ mod shortcuts;
 mod stores;
 mod suite;
 
+use std::io::Write as _;
 use std::process::ExitCode;
 
 use anyhow::Result;
@@ -30,7 +31,8 @@ use crate::stores::Stores;
 
 fn main() -> ExitCode {
     run().unwrap_or_else(|error| {
-        println!("error: {error:#}\nFAILED");
+        // The error may be that stdout is closed.
+        let _ = writeln!(std::io::stdout(), "error: {error:#}\nFAILED");
         ExitCode::FAILURE
     })
 }

@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use serde::Deserialize;
 
 use crate::stores::Stores;
@@ -76,6 +76,9 @@ impl Mark {
             needs = words.split(", ").map(|word| Need::parse(word, stores)).collect::<Result<_>>()?;
             rest = after;
         }
+        let has_server = needs.iter().any(|need| matches!(need, Need::Server(_)));
+        let has_store = needs.iter().any(|need| matches!(need, Need::Store(_) | Need::Servers));
+        ensure!(has_store || !has_server, "name the server's store too, or `./test STORE` would leave the test out");
         let word = rest.strip_prefix("run: ").context("expected `needs: WORD, WORD; run: WORD` or `run: WORD`")?;
         Ok(Self { needs, run: serde_json::from_value(word.into())? })
     }
@@ -128,6 +131,7 @@ mod tests {
             ("run: soak", "soak-floods"),
             ("needs: postgress; run: gate", "pgbouncer"),
             ("needs: ; run: gate", "pgbouncer"),
+            ("needs: pgbouncer; run: gate", "store too"),
         ] {
             let error = parse(reason).unwrap_err().to_string();
             assert!(error.contains(hint), "{reason}: {error}");

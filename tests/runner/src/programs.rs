@@ -32,7 +32,10 @@ pub struct Declaration {
     /// Whether the program generates its tests. It then has no marks: it selects its tests by the `KVDB_TEST_*`
     /// variables, and may start servers.
     pub own_harness: bool,
-    /// If `cargo test` runs only some of the program's tests, these are the ends of their names.
+    /// Whether a run without this program's tests fails, unless the user has given a name to select.
+    pub required: bool,
+    /// If `cargo test` runs only some of the program's tests, lists the suffixes of their names, so that the gate can skip
+    /// them.
     pub cargo_test_has: Vec<String>,
     /// Set if the soak repeats the tests with more seeds.
     pub seeds: Option<Seeds>,
@@ -40,7 +43,7 @@ pub struct Declaration {
 
 impl Default for Declaration {
     fn default() -> Self {
-        Self { runs: vec![Run::Gate], own_harness: false, cargo_test_has: Vec::new(), seeds: None }
+        Self { runs: vec![Run::Gate], own_harness: false, required: false, cargo_test_has: Vec::new(), seeds: None }
     }
 }
 
@@ -49,7 +52,7 @@ impl Default for Declaration {
 pub enum Seeds {
     /// `KVDB_SEEDS` seeds, starting at the soak's own.
     Fresh,
-    /// `KVDB_SEEDS` seeds, starting at a fixed one. Such a program takes `KVDB_SEED` for its only seed.
+    /// `KVDB_SEEDS` seeds, starting at a fixed one. `KVDB_SEED` is unset, because the program would run only that seed.
     Fixed,
     /// Like `Fixed`, but only a twentieth as many.
     FewFixed,

@@ -38,7 +38,7 @@ impl Report {
         Self::new(PathBuf::from(LOGS), Box::new(io::stdout()))
     }
 
-    /// Starts a report that keeps those logs, and leaves stdout to the list.
+    /// Starts the report for `--list`. It keeps the last run's logs, and writes to stderr so that stdout has only the list.
     pub fn for_list() -> Result<Self> {
         Self::new(Path::new(LOGS).join("list"), Box::new(io::stderr()))
     }

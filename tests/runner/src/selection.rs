@@ -92,12 +92,23 @@ fn unmarked<'a>(program: &'a Program, run: Run, scope: &Scope) -> Option<Job<'a>
     Some(Job { program, kind, arguments })
 }
 
+/// Returns the missing needs that keep a test out of these runs.
+pub fn unmet_needs<'a>(programs: &'a [Program], runs: &[Run], scope: &Scope) -> Vec<&'a Need> {
+    let marks = programs.iter().flat_map(|program| &program.marked).map(|test| &test.mark);
+    let wanted = marks.filter(|mark| runs.contains(&mark.run) && scope.has_stores_of(mark));
+    wanted.flat_map(|mark| &mark.needs).filter(|need| scope.missing.contains(need)).collect()
+}
+
 impl Scope {
     fn allows(&self, mark: &Mark) -> bool {
+        self.has_stores_of(mark) && !mark.needs.iter().any(|need| self.missing.contains(need))
+    }
+
+    fn has_stores_of(&self, mark: &Mark) -> bool {
         let is_met = |need: &Need| match need {
             Need::Store(store) => self.stores.as_ref().is_none_or(|stores| stores.contains(store)),
             Need::Servers => self.stores.is_none(),
-            Need::Server(_) | Need::Linux | Need::Root | Need::Unshare => !self.missing.contains(need),
+            Need::Server(_) | Need::Linux | Need::Root | Need::Unshare => true,
         };
         // A run of some stores has only the tests that are about one of them.
         let is_relevant = self.stores.is_none() || mark.needs.iter().any(|need| matches!(need, Need::Store(_)));

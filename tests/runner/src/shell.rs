@@ -9,7 +9,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use anyhow::{Context as _, Result, ensure};
 use rustix::process::{Pid, Signal, kill_process_group};
-use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 use signal_hook::iterator::Signals;
 use wait4::{ResUse, Wait4 as _};
 
@@ -107,21 +107,45 @@ impl Group {
     }
 }
 
+/// Ends the group if the runner fails before it has waited for the child.
+impl Drop for Group {
+    fn drop(&mut self) {
+        if groups().remove(&self.0.id()) {
+            terminate(self.0.id());
+        }
+    }
+}
+
+fn terminate(group: u32) {
+    if let Some(group) = Pid::from_raw(group.cast_signed()) {
+        let _ = kill_process_group(group, Signal::TERM);
+    }
+}
+
+/// Returns whether the runner was started with HUP ignored, as by `nohup`. A handler would undo that protection.
+fn ignores_hangups() -> bool {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    match status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok()) {
+        Some(ignored) => ignored & (1 << (SIGHUP - 1)) != 0,
+        // Without /proc, rely on the fact that `nohup` leaves a program no terminal for its output.
+        None => !io::stderr().is_terminal(),
+    }
+}
+
 fn groups() -> MutexGuard<'static, BTreeSet<u32>> {
     GROUPS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Makes Ctrl-C, TERM and a closed terminal end every [`Group`], and then the runner. Servers end with their test program.
+/// Makes INT, QUIT, TERM and HUP end every [`Group`], and then the runner. Servers end with their test program.
 pub fn end_groups_on_signals() -> io::Result<()> {
-    // `nohup` leaves a program no terminal, and a handler would undo its protection.
-    let has_terminal = io::stdin().is_terminal() || io::stdout().is_terminal() || io::stderr().is_terminal();
-    let mut signals = Signals::new([SIGINT, SIGTERM].into_iter().chain(has_terminal.then_some(SIGHUP)))?;
+    let mut signals =
+        Signals::new([SIGINT, SIGQUIT, SIGTERM].into_iter().chain((!ignores_hangups()).then_some(SIGHUP)))?;
     std::thread::spawn(move || {
         let Some(signal) = signals.forever().next() else { return };
         // The lock is held until the process ends, so that no lane starts another job.
         let groups = groups();
-        for group in groups.iter().filter_map(|id| Pid::from_raw(id.cast_signed())) {
-            let _ = kill_process_group(group, Signal::TERM);
+        for group in groups.iter() {
+            terminate(*group);
         }
         let _ = signal_hook::low_level::emulate_default_handler(signal);
     });

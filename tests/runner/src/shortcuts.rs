@@ -5,26 +5,28 @@ use std::process::{Command, ExitCode};
 
 use anyhow::{Context as _, Result, ensure};
 
-use crate::arguments::{Forwarded, Shortcut};
+use crate::arguments::Shortcut;
 use crate::cargo;
 use crate::lanes::Task;
 use crate::machine::{FETCH, Machine};
-use crate::marks::Run;
+use crate::marks::{Need, Run};
 use crate::selection::{self, Scope};
 use crate::shell::Shell;
 use crate::stores::Stores;
 
 pub fn run(shortcut: Shortcut, mut shell: Shell, stores: &Stores) -> Result<ExitCode> {
+    // clap drops a leading `--`, which the other program may need.
+    let arguments = std::env::args_os().skip(2);
     match shortcut {
         Shortcut::Builds => exec(&mut shell.command(".ci/builds")),
-        Shortcut::Interop(Forwarded { arguments }) => exec(shell.command("tests/interop/run").args(arguments)),
-        Shortcut::Mutants(Forwarded { arguments }) => exec(shell.command(".ci/mutants/run").args(arguments)),
-        Shortcut::Systems(Forwarded { arguments }) => exec(shell.command("tests/systems/run").args(arguments)),
-        Shortcut::Ui(Forwarded { arguments }) => exec(shell.command("tests/ui/run").args(arguments)),
-        Shortcut::Upgrade(Forwarded { arguments }) => exec(shell.command("tests/upgrade/run").args(arguments)),
+        Shortcut::Interop(_) => exec(shell.command("tests/interop/run").args(arguments)),
+        Shortcut::Mutants(_) => exec(shell.command(".ci/mutants/run").args(arguments)),
+        Shortcut::Systems(_) => exec(shell.command("tests/systems/run").args(arguments)),
+        Shortcut::Ui(_) => exec(shell.command("tests/ui/run").args(arguments)),
+        Shortcut::Upgrade(_) => exec(shell.command("tests/upgrade/run").args(arguments)),
         Shortcut::Contract => exec(&mut cargo_test(&shell, "-q --workspace --test conformance -- --contract")),
         Shortcut::Command => cli_tests(&shell, stores),
-        Shortcut::Faults(Forwarded { arguments }) => {
+        Shortcut::Faults(_) => {
             check(&mut shell.command(FETCH))?;
             println!("{}", shell.start_soak());
             exec(cargo_test(&shell, "--workspace --test faults --").args(arguments))
@@ -46,8 +48,8 @@ fn cli_tests(shell: &Shell, stores: &Stores) -> Result<ExitCode> {
     let packages = ["--workspace", "--test", "cli"].map(str::to_owned);
     check(shell.command("cargo").arg("test").args(&packages).arg("--no-run"))?;
     let mut machine = Machine::inspect(shell)?;
-    machine.check_root();
-    machine.check_namespaces();
+    machine.check_privilege(&Need::Root);
+    machine.check_privilege(&Need::Unshare);
     if machine.lacks_what_is_required() {
         println!("{}FAILED: privileges", machine.advice());
         return Ok(ExitCode::FAILURE);

@@ -10,7 +10,7 @@ use crate::arguments::Suite;
 use crate::cargo;
 use crate::lanes::{NO_SERVERS, Task};
 use crate::machine::{FETCH, Machine};
-use crate::marks::Run;
+use crate::marks::{Need, Run};
 use crate::programs::Program;
 use crate::report::Report;
 use crate::selection::{self, Scope};
@@ -49,6 +49,12 @@ impl Runner<'_> {
             return self.abort(stage);
         }
         let programs = cargo::programs(&self.shell, &packages, self.stores)?;
+        for need in selection::unmet_needs(&programs, self.runs(), &scope) {
+            self.machine.check_privilege(need);
+        }
+        if self.machine.lacks_what_is_required() {
+            return self.abort("privileges");
+        }
         let tasks = self.select(&programs, &scope)?;
         if self.suite.list {
             return self.list(&tasks).map(|()| ExitCode::SUCCESS);
@@ -74,10 +80,10 @@ impl Runner<'_> {
         }
         self.machine.check_system();
         if named.is_empty() {
-            self.machine.check_root();
+            self.machine.check_privilege(&Need::Root);
         }
         if named.is_empty() || self.is_tested("redb") {
-            self.machine.check_namespaces();
+            self.machine.check_privilege(&Need::Unshare);
         }
         Ok(self.report.say((self.machine.versions.clone() + &self.machine.advice()).trim_end())?)
     }
@@ -86,7 +92,7 @@ impl Runner<'_> {
         self.tested.iter().any(|name| name == store)
     }
 
-    /// Sets the variables by which test programs narrow their own tests, and returns the same choice for the selection.
+    /// Tells the test programs which stores to test, and returns the matching scope.
     fn configure(&mut self) -> Scope {
         let is_narrowed = !self.suite.has_all_stores() || self.tested.len() < self.stores.all().len();
         if is_narrowed {
@@ -137,14 +143,19 @@ impl Runner<'_> {
 
     /// Returns the tasks that have tests. Fails if there are none.
     fn select<'a>(&self, programs: &'a [Program], scope: &Scope) -> Result<Vec<Task<'a>>> {
-        let mut tasks = Vec::new();
+        let mut tasks: Vec<Task<'a>> = Vec::new();
         for &run in self.runs() {
+            let first = tasks.len();
             for job in selection::jobs(programs, run, scope) {
                 let task = Task::new(job, run, &self.shell)?;
                 if !task.tests()?.is_empty() {
                     tasks.push(task);
                 }
             }
+            // Only marked tests run in the phase of the floods.
+            let is_exempt = scope.filter.is_some() || run == Run::SoakFloods;
+            let has_required = tasks[first..].iter().any(|task| task.job.program.declaration.required);
+            ensure!(has_required || is_exempt, "the run `{run}` has no tests of the conformance suite");
         }
         ensure!(
             !tasks.is_empty(),
@@ -161,7 +172,8 @@ impl Runner<'_> {
         Ok(shell)
     }
 
-    /// Returns the stores on which the soak runs the last release beside this code. Two processes can't share memory.
+    /// Returns the stores on which the soak runs the last release beside this code.
+    /// The memory store is left out, because two processes can't share it.
     fn upgraded_stores(&self) -> Vec<&str> {
         let has_upgrade = self.suite.is_soak && self.suite.filter.is_none();
         self.tested.iter().map(String::as_str).filter(|store| has_upgrade && *store != "memory").collect()

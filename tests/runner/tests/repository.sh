@@ -45,10 +45,19 @@ for program in tests/conformance backends/consul/consul crates/kvdb-cli/cli; do
     name=${program##*/}
     mkdir -p "$directory/tests"
     : >"$directory/tests/$name.rs"
-    printf '[package]\nname = "%s"\nversion = "1.0.0"\nedition = "2024"\n' "$name-package" >"$directory/Cargo.toml"
+    cat >"$directory/Cargo.toml" <<MANIFEST
+[package]
+name = "$name-package"
+version = "1.0.0"
+edition = "2024"
+[features]
+default = ["memory"]
+memory = []
+MANIFEST
     cat >>programs.json <<JSON
 {"reason":"compiler-artifact","package_id":"path+file://$directory#$name-package@1.0.0","manifest_path":"$directory/Cargo.toml",\
-"target":{"name":"$name","kind":["test"],"src_path":"$directory/tests/$name.rs"},"features":[],"filenames":[],"fresh":true,\
+"target":{"name":"$name","kind":["test"],"src_path":"$directory/tests/$name.rs","required-features":["memory"]},\
+"features":[],"filenames":[],"fresh":true,\
 "profile":{"opt_level":"0","debug_assertions":false,"overflow_checks":true,"test":true},"executable":"$PWD/$program"}
 JSON
     stub "$program" '
@@ -72,7 +81,7 @@ done
 
 cat >>tests/Cargo.toml <<'MANIFEST'
 [package.metadata.test-programs]
-conformance = { own-harness = true, runs = ["gate", "soak-timing", "soak-load"], cargo-test-has = ["[mem]"] }
+conformance = { own-harness = true, required = true, runs = ["gate", "soak-timing", "soak-load"], cargo-test-has = ["[mem]"] }
 MANIFEST
 
 stub bin/cargo '

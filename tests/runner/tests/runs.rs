@@ -184,6 +184,22 @@ fn a_run_of_some_stores_builds_no_other_store() {
 }
 
 #[test]
+fn a_run_without_the_conformance_suite_fails() {
+    for command in
+        [": >conformance.tests; ./test soak", "grep -v conformance programs.json >rest; mv rest programs.json; ./test"]
+    {
+        assert_has(&run(command, 1, "FAILED"), &["no tests of the conformance suite"]);
+    }
+}
+
+#[test]
+fn a_run_of_one_store_names_a_privilege_that_its_tests_lack() {
+    let command = "echo 'users needs: consul, root; run: gate' >>consul.tests; export USER_ID=1000";
+    run(&format!("{command}; ./test consul"), 0, "passed on consul; SKIPPED the tests that need: root");
+    run(&format!("{command}; KVDB_TEST_REQUIRE=all ./test consul"), 1, "FAILED: privileges");
+}
+
+#[test]
 fn a_failed_build_ends_the_run() {
     assert!(executions(&run("CARGO_FAILS=yes ./test", 1, "FAILED: build")).is_empty());
 }
@@ -200,6 +216,7 @@ fn wrong_arguments_and_variables_exit_with_2() {
 #[test]
 fn other_commands_get_their_arguments() {
     run("./test upgrade --help redis", 0, "upgrade: --help redis.");
+    run("./test upgrade -- locks", 0, "upgrade: -- locks.");
     let said = run("./test deployments silence | grep ^cargo; echo passed", 0, "passed");
     assert_has(&said, &["--test=cli --test=etcd ", "-- --ignored deployments::silence"]);
     let said = run("./test sim 7 | grep ^cargo; echo passed", 0, "passed");
@@ -208,7 +225,7 @@ fn other_commands_get_their_arguments() {
 
 #[test]
 fn an_interruption_ends_every_process_of_a_test() {
-    for signal in [Signal::INT, Signal::TERM] {
+    for signal in [Signal::INT, Signal::QUIT, Signal::TERM] {
         let directory = TempDir::new().unwrap();
         // Every process inherits descriptor 3, so the pipe closes only when the last one has ended.
         let mut command = in_repository("ON_usual=hang exec ./test consul 3>&1 >/dev/null 2>&1", &directory);
