@@ -112,11 +112,12 @@ async fn adopt(client: &Client, link: &Link, found: Found) -> Result<()> {
     claim_history(client, link, level).await
 }
 
-/// Migrates the store and claims its history, which a passive handle has not done when it connected.
+/// Migrates the store and claims its history, which a passive handle has not done when it connected. A missing store is not
+/// created here, because that could spoil a restore.
 pub(crate) async fn resume(client: &Client, link: &Link) -> Result<()> {
-    if may_provide(client) {
-        let level = provide(client, link, schema::inspect(link).await?).await?;
-        client.store.level.store(level, Relaxed);
+    let found = schema::inspect_any(link).await?;
+    if may_provide(client) && found.level > 0 {
+        client.store.level.store(schema::migrate(link, found).await?, Relaxed);
     }
     claim_history(client, link, client.store.level()).await
 }

@@ -7,8 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 
 use kvdb_core::Result;
-use kvdb_core::backend::Gate;
-use kvdb_net::locked;
+use kvdb_net::{Attempts, locked};
 
 use crate::client::Client;
 use crate::link::{Link, column};
@@ -31,6 +30,8 @@ enum Mode {
 pub(crate) struct Subscription {
     mode: Mutex<Mode>,
     has_warned: AtomicBool,
+    /// Lets concurrent first writes share one activation.
+    activating: Attempts,
 }
 
 impl Subscription {
@@ -100,11 +101,14 @@ pub(crate) async fn before_change(client: &Arc<Client>) -> Result<()> {
         return Ok(());
     }
     if must_only_read(client).await? {
-        let link = client.link_for_writes().await?;
-        let client = Arc::clone(client);
-        let activation = tokio::spawn(async move { link.promptly(activate(&client, &link)).await });
-        activation.await.map_err(|_| Gate::closed_error())??;
+        let is_done = || (!client.subscription.is_passive()).then_some(());
+        client.subscription.activating.make(is_done, activate_for_write(Arc::clone(client))).await?;
     }
     *locked(&client.subscription.mode) = Mode::Writing;
     Ok(())
+}
+
+async fn activate_for_write(client: Arc<Client>) -> Result<()> {
+    let link = client.link_for_writes().await?;
+    link.promptly(activate(&client, &link)).await
 }

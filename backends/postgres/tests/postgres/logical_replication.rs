@@ -45,7 +45,7 @@ impl Move {
         commit(&source, Vec::new(), put("session", "1", Some(&lease))).await.unwrap();
         // Within one server, `CREATE SUBSCRIPTION` would wait forever if it had to create the slot.
         let script = format!(
-            r#"psql -v ON_ERROR_STOP=1 blue -c 'CREATE TABLE orders (id int PRIMARY KEY)' \
+            r#"psql -v ON_ERROR_STOP=1 blue -c 'CREATE TABLE public.orders (id int PRIMARY KEY)' \
                 -c 'GRANT USAGE ON SCHEMA kvdb TO app; GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA kvdb TO app'
             pg_dump --schema-only blue | psql -v ON_ERROR_STOP=1 green
             psql -v ON_ERROR_STOP=1 blue -c 'CREATE PUBLICATION move FOR {published}' \
@@ -236,6 +236,35 @@ async fn a_subscription_counts_only_if_it_covers_the_store_and_the_role_can_see_
     moving.green("REVOKE SELECT ON pg_subscription_rel FROM PUBLIC");
     moving.handle("green", "app").await.get("a").await.unwrap();
     assert!(moving.is_maintained());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: postgres; run: gate"]
+async fn concurrent_first_writes_share_the_skipped_work() {
+    let moving = Move::new().await;
+    moving.green(
+        "CREATE SEQUENCE public.claims; CREATE OR REPLACE FUNCTION kvdb.kvdb_keep(kept bigint) RETURNS void
+        AS $$ BEGIN PERFORM nextval('public.claims'); END $$ LANGUAGE plpgsql",
+    );
+    let copy = moving.copy().await;
+    futures_util::future::join_all((0..50).map(|_| write(&copy, "setting", "2"))).await;
+    // Each new connection claims the history too.
+    let claims: usize = moving.green("SELECT last_value FROM claims").parse().unwrap();
+    assert!(claims <= 1 + PostgresConfig::default().connections, "{claims} claims");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: postgres; run: gate"]
+async fn a_reader_does_not_replace_a_copy_that_is_dropped() {
+    let moving = Move::new().await;
+    let copy = moving.copy().await;
+    get(&copy, "setting").await.unwrap();
+    moving.green("ALTER SCHEMA kvdb RENAME TO discarded");
+    let has_store = || moving.green("SELECT to_regnamespace('kvdb') IS NOT NULL") == "t";
+    until_blocking("the reader has tried to maintain the store", || {
+        has_store() || moving.green("SELECT count(*) FROM pg_stat_activity WHERE query ~ 'kvdb_keep[(]'") != "0"
+    });
+    assert!(!has_store());
 }
 
 /// Returns the shell blocks of the page's section on moving a store.
