@@ -7,6 +7,7 @@
 
 mod crashes;
 mod credentials;
+mod current_sql;
 mod deployments;
 mod dns;
 mod dropped_database;
