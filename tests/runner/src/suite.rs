@@ -209,6 +209,8 @@ impl Runner<'_> {
             let mut command = self.fresh_clone()?.command("cargo");
             command.args(["test", "--no-fail-fast"]);
             has_passed &= self.report.command("cargo test", command)?;
+            // That build has replaced `target/debug/kvdb` with a CLI that lacks the stores on servers. This compiles nothing.
+            shell::output(&mut self.cargo("test", packages, &["--no-run"]))?;
         }
         for &run in self.runs() {
             let tasks: Vec<Task<'_>> = tasks.extract_if(.., |task| task.run == run).collect();

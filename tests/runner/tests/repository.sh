@@ -69,6 +69,7 @@ JSON
         --list | "--list --skip"*) exec sed "s/ .*//; s/$/: test/" "$tests" ;;
         --list*) exec sed -n "s/ .*//; /$2/s/$/: test/p" "$tests" ;;
         esac
+        [ ! -e "$ROOT/quick-cli" ] || exit 101
         echo "ran ${0##*/} $*; phase=$KVDB_TEST_PHASE; servers=${KVDB_SERVERS_DIR##*/}"
         case $(printenv "ON_$3") in
         fail) printf "failures:\n---- %s stdout ----\nthe message\nfailures:\ntest result: FAILED.\n" "$3"; exit 101 ;;
@@ -85,6 +86,11 @@ conformance = { own-harness = true, required = true, runs = ["gate", "soak-timin
 MANIFEST
 
 stub bin/cargo '
+    # As with cargo, the last build decides which stores the CLI has.
+    case "$*" in
+    "test --no-fail-fast") : >quick-cli ;;
+    *--no-run*) rm -f quick-cli ;;
+    esac
     case "$*" in
     metadata*) exec "$REAL_CARGO" "$@" ;;
     *"--test cli "*json) exec grep cli programs.json ;;
