@@ -171,6 +171,10 @@ fn by_state(refused: &DbError) -> Failure {
             ": the store is incomplete, because a table has duplicate rows and lacks its primary key, usually deadlines_pkey. \
              If its owner opens it with `create=true`, a warning shows the repair",
         ),
+        // The write lock is named after a table's OID, so a call that has waited for a restore can collide with a newer one.
+        "23505" if matches!(refused.constraint(), Some("log_pkey" | "lost_pkey")) => {
+            (ErrorKind::Unavailable, later, ": the store was replaced during the call")
+        }
         "23505" => (ErrorKind::InvalidArgument, Refused, ": the transaction writes a key twice"),
         "54000" => (ErrorKind::InvalidArgument, Refused, ""),
         code => match code.get(..2).unwrap_or_default() {

@@ -178,3 +178,26 @@ async fn a_server_without_free_connections_reports_which_number_to_raise() {
     drop(stores);
     until("a connection is free", async || greedy.get(&Key::from("a"), &Read::default()).await.is_ok()).await;
 }
+
+/// The write lock is named after a table's OID. A call that has waited for a restore still has the old table's lock, so it can
+/// collide with a writer that has the new one.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: postgres; run: gate"]
+async fn a_write_that_collides_with_another_after_a_restore_can_be_retried() {
+    let config = owner();
+    let store = open(server(), &config).await;
+    let last = write(&store, "a", "1").await;
+    let schema = &config.schema;
+    let other = shared_server::neighbour(&server().endpoints()[0]).await;
+    other.batch_execute(&format!("SET search_path = {schema}; UPDATE meta SET timeline = 'restored'")).await.unwrap();
+    other.batch_execute(&format!("BEGIN; SELECT follow_timeline({last})")).await.unwrap();
+    let finish_other = async {
+        let is_waited_for = "SELECT EXISTS (SELECT FROM pg_locks WHERE pg_backend_pid() = ANY (pg_blocking_pids(pid)))";
+        until("the write waits", async || other.query_one(is_waited_for, &[]).await.unwrap().get(0)).await;
+        other.batch_execute("COMMIT").await.unwrap();
+    };
+    let (written, ()) = tokio::join!(commit(&store, Vec::new(), put("a", "2", None)), finish_other);
+    let error = written.unwrap_err();
+    assert_eq!((error.kind(), error.retry()), (&ErrorKind::Unavailable, Retry::Safe), "{error:?}");
+    write(&store, "a", "2").await;
+}
