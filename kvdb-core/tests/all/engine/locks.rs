@@ -177,10 +177,12 @@ async fn the_holder_of_a_name_that_is_too_long_is_not_requested() {
 
 #[tokio::test(start_paused = true)]
 async fn cancel_keys_do_not_pile_up_beside_a_holder() {
+    // The store expires leases on the real clock, whereas keep-alives follow the paused one.
+    const TTL: Duration = Duration::from_secs(600);
     for end in ["release", "revoke", "close"] {
         let [own, store] = crate::common::two_backends();
         let plan = Plan::over(own);
-        let kv = plan.handle();
+        let kv = open(plan.backend(), &Options::new().lock_ttl(TTL));
         let holder = kv.lock("leader").await.unwrap();
         let page = store.list(&KeyRange::all(), &Scan::default()).next().await.unwrap().unwrap();
         let lease = page.entries[0].lease.clone().unwrap();
@@ -188,14 +190,14 @@ async fn cancel_keys_do_not_pile_up_beside_a_holder() {
             plan.then("native_txn", 1, lost_request);
             kv.lock("job").await.unwrap().release().await.unwrap();
         }
-        tokio::time::sleep(Duration::from_secs(60)).await;
+        tokio::time::sleep(4 * TTL).await;
         let left = waiters(&store).await.len();
         assert!((200..300).contains(&left), "{left} keys");
         kv.put("a", "1").fenced_by(&holder).await.unwrap();
         match end {
             "release" => {
                 holder.release().await.unwrap();
-                tokio::time::sleep(Duration::from_secs(60)).await;
+                tokio::time::sleep(4 * TTL).await;
             }
             "revoke" => {
                 kv.lease_revoke(&lease, CallOptions::default()).await.unwrap();
