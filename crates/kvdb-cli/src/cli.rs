@@ -142,11 +142,12 @@ fn explain(mut error: clap::Error, root: &clap::Command, words: &[&str]) -> clap
     let lacks_at = last.contains(":/") && !last.contains('@') && words.iter().any(|other| other.contains('@'));
     let is_rest = (lacks_at || last.contains("password=") || last.contains("token=")) && !word.starts_with("--");
     let is_name = wrong != ContextKind::InvalidValue;
-    if is_name && let Some(ours) = guess(parent, &word) {
+    let is_shortened = error.get(similar).is_some_and(|name| name.to_string().starts_with(&word));
+    if is_name && let Some(ours) = guess(parent, &word, is_rest) {
         error.insert(similar, ContextValue::String(ours));
         // clap's usage line includes the option that clap would have suggested.
         error.insert(ContextKind::Usage, ContextValue::StyledStr(parent.clone().render_usage()));
-    } else if CREDENTIALS.split(' ').any(|flag| flag == word) {
+    } else if CREDENTIALS.split(' ').any(|flag| flag == word) && !is_shortened {
         let tip =
             "credentials are options in the URI of --store: username, password_file, ca_file, cert_file, cert_key_file";
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
@@ -161,8 +162,9 @@ fn explain(mut error: clap::Error, root: &clap::Command, words: &[&str]) -> clap
 }
 
 /// Returns the command or option of `parent` that `word` stands for, either in another tool or with transposed letters.
-/// clap's own suggestions miss transpositions in short names, such as `gte`.
-fn guess(parent: &clap::Command, word: &str) -> Option<String> {
+/// clap's own suggestions miss transpositions in short names, such as `gte`. A secret's letters are not compared,
+/// because the suggestion would reveal them.
+fn guess(parent: &clap::Command, word: &str, may_be_secret: bool) -> Option<String> {
     let commands = parent.get_subcommands().map(|command| command.get_name().to_owned());
     let options = parent.get_arguments().filter_map(clap::Arg::get_long).map(|long| format!("--{long}"));
     let names = Vec::from_iter(commands.chain(options));
@@ -172,7 +174,8 @@ fn guess(parent: &clap::Command, word: &str) -> Option<String> {
     });
     match known {
         Some((ours, _)) => Some((*ours).to_owned()),
-        None => names.into_iter().find(|name| sorted_letters(name) == sorted_letters(word)),
+        None if may_be_secret => None,
+        None => names.into_iter().find(|name| name != word && sorted_letters(name) == sorted_letters(word)),
     }
 }
 

@@ -72,6 +72,20 @@ fn transposed_letters_suggest_one_name() {
 }
 
 #[test]
+fn a_hint_is_left_out_where_it_would_mislead() {
+    let kvdb = Kvdb::new();
+    for (line, hint) in [
+        ("ls --key", "credentials"),
+        ("users add ann --password x", "credentials"),
+        ("get a -- --json", "similar"),
+        ("--domain x?password=a tup", "tup"),
+    ] {
+        let err = kvdb.fails(2, &words(&format!("--store mem: {line}")));
+        assert!(!err.contains(hint), "{line}: {err}");
+    }
+}
+
+#[test]
 fn a_store_without_a_scheme_gets_one() {
     let kvdb = Kvdb::new();
     for (store, cure) in [
