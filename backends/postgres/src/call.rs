@@ -17,6 +17,8 @@ use crate::error::empty_table;
 pub(crate) struct Call {
     pub(crate) function: &'static str,
     pub(crate) arguments: Vec<(Arc<dyn ToSql + Sync + Send>, Type)>,
+    /// The revision after which a call of `changes` reads.
+    pub(crate) after: Option<i64>,
     filter: Filter,
 }
 
@@ -38,7 +40,12 @@ pub(crate) struct StatementId {
 
 impl Call {
     pub(crate) fn new(function: &'static str) -> Self {
-        Self { function, arguments: Vec::new(), filter: Filter::Nothing }
+        Self { function, arguments: Vec::new(), after: None, filter: Filter::Nothing }
+    }
+
+    /// Starts a call of `changes` with its first argument.
+    pub(crate) fn changes(after: i64) -> Self {
+        Self { after: Some(after), ..Self::new("changes").number(after) }
     }
 
     pub(crate) fn with(mut self, value: impl ToSql + Sync + Send + 'static, r#type: Type) -> Self {

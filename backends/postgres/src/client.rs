@@ -16,7 +16,7 @@ use kvdb_core::{Error, ErrorKind, Operation, Result, Retry};
 use kvdb_net::{Attempts, Call as Kind, Health, Pool, Server, State, locked, within};
 
 use crate::address::Address;
-use crate::call::{Call, ReplyRow};
+use crate::call::{Call, ReplyRow, number};
 use crate::config::{Extras, PostgresConfig};
 use crate::error::{error, unexpected};
 use crate::link::Link;
@@ -131,7 +131,7 @@ impl Client {
             loop {
                 if let Ok(link) = self.link().await {
                     let reply = tokio::select! {
-                        reply = ask_on(Arc::clone(&link), call.clone()) => reply,
+                        reply = self.read_on(&link, call) => reply,
                         () = self.loses(&link) => continue,
                     };
                     if !reply.as_ref().is_err_and(Error::is_transient) {
@@ -143,9 +143,21 @@ impl Client {
         };
         tokio::select! {
             biased;
-            reply = ask_on(Arc::clone(&first), call.clone()) => reply,
+            reply = self.read_on(&first, call) => reply,
             reply = again => reply,
         }
+    }
+
+    /// Sends a call on `link`. `changes` takes a write's first steps if it is called with a revision that the store hasn't
+    /// reached, which would damage a subscriber's copy. In that case, a passive handle gets only the horizon.
+    async fn read_on(&self, link: &Arc<Link>, call: &Call) -> Result<Vec<ReplyRow>> {
+        if let Some(after) = call.after.filter(|_| self.subscription.is_passive()) {
+            let rows = ask_on(Arc::clone(link), Call::new("read_horizon")).await?;
+            if number(rows.first().ok_or_else(unexpected)?.horizon()?.newest) < after {
+                return Ok(rows);
+            }
+        }
+        ask_on(Arc::clone(link), call.clone()).await
     }
 
     /// Waits until `link` falls silent, then stops using every connection that has had no reply for as long. The network may

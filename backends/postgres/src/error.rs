@@ -161,9 +161,11 @@ fn by_state(refused: &DbError) -> Failure {
             ": the store is incomplete. Wait if a restore is running, or else restore it again",
         ),
         // A call has waited for a restore, which has dropped the objects that the call was using. These texts aren't translated.
-        "XX000" if text.starts_with("cache lookup failed") || text.starts_with("could not open relation with OID") => {
-            (ErrorKind::Unavailable, later, ": the store was replaced during the call")
-        }
+        "XX000" if text.starts_with("cache lookup failed") || text.starts_with("could not open relation with OID") => (
+            ErrorKind::Unavailable,
+            later,
+            ": the store was replaced during the call. If this persists, restore the store again",
+        ),
         // Below level 4, a client can add a row during a restore, which then fails to create that table's primary key.
         "21000" => (
             ErrorKind::Unavailable,

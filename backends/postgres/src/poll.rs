@@ -55,8 +55,7 @@ pub(crate) async fn poll(client: &Arc<Client>) -> Result<()> {
 
 /// Returns `None` if each watch must read for itself, because there are too many changes or some history was deleted or lost.
 async fn read(client: &Arc<Client>, span: &Span) -> Result<Option<Changed>> {
-    let call = Call::new("changes")
-        .number(span.after)
+    let call = Call::changes(span.after)
         .with(i32::MAX, Type::INT4)
         .bytes(span.first.clone())
         .bytes(span.until.clone())

@@ -3,8 +3,10 @@
 use std::sync::Arc;
 
 use futures_util::TryStreamExt as _;
+use futures_util::future::{BoxFuture, try_join_all};
 use kvdb_core::{
-    Fetched, Key, KeyRange, NativeOp, NativeReply, NativeResult, NativeTxn, Page, Read, Result, Revision, Scan,
+    Error, Fetched, Key, KeyRange, NativeCompare, NativeOp, NativeReply, NativeResult, NativeTxn, Page, Read, Result,
+    Revision, Scan,
 };
 use kvdb_net::{compacted, future_revision};
 use tokio_postgres::types::Type;
@@ -38,34 +40,42 @@ pub(crate) async fn txn(client: &Arc<Client>, txn: &NativeTxn) -> Result<NativeR
     txn_at(client, txn, horizon(client).await?.newest).await
 }
 
-async fn txn_at(client: &Arc<Client>, txn: &NativeTxn, revision: Revision) -> Result<NativeReply> {
-    let read = async |range: &KeyRange, mut scan: Scan| -> Result<Page> {
-        scan.read.at = Some(revision);
-        let mut pages = list(client, range, &scan);
-        let mut all = pages.try_next().await?.ok_or_else(unexpected)?;
-        while let Some(page) = pages.try_next().await? {
-            all.entries.extend(page.entries);
-            all.names.extend(page.names);
-        }
-        Ok(all)
+/// The reads run concurrently, so that a large transaction doesn't take a round trip for each.
+fn txn_at<'a>(client: &'a Arc<Client>, txn: &'a NativeTxn, revision: Revision) -> BoxFuture<'a, Result<NativeReply>> {
+    let holds = move |compare: &'a NativeCompare| async move {
+        let entries = whole_page(client, &compare.range, Scan::default(), revision).await?.entries;
+        Ok::<_, Error>(compare.holds(entries.first()) && entries.iter().all(|entry| compare.holds(Some(entry))))
     };
-    let mut succeeded = true;
-    for compare in &txn.compares {
-        let entries = read(&compare.range, Scan::default()).await?.entries;
-        succeeded &= compare.holds(entries.first()) && entries.iter().all(|entry| compare.holds(Some(entry)));
-    }
-    let mut results = Vec::new();
-    for op in if succeeded { &txn.then } else { &txn.otherwise } {
-        results.push(match op {
+    let run = move |op: &'a NativeOp| async move {
+        Ok(match op {
             NativeOp::Get { key } => {
-                NativeResult::Get(read(&KeyRange::single(key.clone()), Scan::default()).await?.entries.pop())
+                let range = KeyRange::single(key.clone());
+                NativeResult::Get(whole_page(client, &range, Scan::default(), revision).await?.entries.pop())
             }
-            NativeOp::List { range, scan } => NativeResult::List(read(range, scan.clone()).await?),
-            NativeOp::Txn(nested) => NativeResult::Txn(Box::pin(txn_at(client, nested, revision)).await?),
+            NativeOp::List { range, scan } => {
+                NativeResult::List(whole_page(client, range, scan.clone(), revision).await?)
+            }
+            NativeOp::Txn(nested) => NativeResult::Txn(txn_at(client, nested, revision).await?),
             NativeOp::Write(_) | NativeOp::PutKeeping { .. } => return Err(unexpected()),
-        });
+        })
+    };
+    Box::pin(async move {
+        let succeeded = !try_join_all(txn.compares.iter().map(holds)).await?.contains(&false);
+        let ops = if succeeded { &txn.then } else { &txn.otherwise };
+        Ok(NativeReply { succeeded, revision, results: try_join_all(ops.iter().map(run)).await? })
+    })
+}
+
+/// Lists a range at `revision`, and joins the pages.
+async fn whole_page(client: &Arc<Client>, range: &KeyRange, mut scan: Scan, revision: Revision) -> Result<Page> {
+    scan.read.at = Some(revision);
+    let mut pages = list(client, range, &scan);
+    let mut all = pages.try_next().await?.ok_or_else(unexpected)?;
+    while let Some(page) = pages.try_next().await? {
+        all.entries.extend(page.entries);
+        all.names.extend(page.names);
     }
-    Ok(NativeReply { succeeded, revision, results })
+    Ok(all)
 }
 
 /// Returns the revision to read at.

@@ -53,30 +53,42 @@ pub(crate) async fn detect(client: &Client, link: &Link) -> Result<bool> {
     if !link.sees_subscriptions || *locked(&subscription.mode) == Mode::Writing {
         return Ok(false);
     }
-    let schema = &link.schema;
-    // PostgreSQL 13 hides the id from ordinary roles, so any enabled subscription of the server counts there.
-    let is_its_own = if link.sees_subscription_ids { "pg_subscription.oid = srsubid" } else { "true" };
-    let sql = format!(
-        "SELECT EXISTS (
-            SELECT FROM unnest('{{log,head,flushed,leases,meta,lost}}'::text[]) AS name
-            JOIN pg_subscription_rel ON srrelid = to_regclass('\"{schema}\".' || name)
-            JOIN pg_subscription ON subenabled AND {is_its_own}
-        ) AS is_covered"
-    );
-    let Some(row) = unless_hidden(link.row(&sql, &[]).await)? else { return Ok(false) };
-    if !column::<bool>(&row, "is_covered")? {
+    if unless_hidden(is_subscribed(link).await)? != Some(true) {
         return Ok(false);
     }
     subscription.change(Mode::Active, Mode::Passive);
     if !subscription.has_warned.swap(true, Relaxed) {
         tracing::warn!(
             target: NOTICE,
-            "a logical subscription updates the store in schema `{schema}`, so leases don't expire here until this client \
+            "a logical subscription updates the store in schema `{}`, so leases don't expire here until this client \
              writes, and writing damages the copy. If you have moved to this server, drop the subscription as described \
-             under \"Logical replication\" in the manual"
+             under \"Logical replication\" in the manual",
+            link.schema
         );
     }
     Ok(true)
+}
+
+async fn is_subscribed(link: &Link) -> Result<bool> {
+    let exists = async |join: &str| {
+        let sql = format!(
+            "SELECT EXISTS (
+                SELECT FROM unnest('{{log,head,flushed,leases,meta,lost}}'::text[]) AS name
+                JOIN pg_subscription_rel ON srrelid = to_regclass('\"{}\".' || name) {join}
+            ) AS is_covered",
+            link.schema
+        );
+        column::<bool>(&link.row(&sql, &[]).await?, "is_covered")
+    };
+    // All databases share `pg_subscription`, so a store without subscribed tables must not wait for its lock.
+    if !exists("").await? {
+        return Ok(false);
+    }
+    // PostgreSQL 13 hides the id from ordinary roles, so any enabled subscription of the database counts there.
+    let is_its_own = if link.sees_subscription_ids { "pg_subscription.oid = srsubid" } else { "true" };
+    // A database that was cloned from a subscriber inherits `pg_subscription_rel`.
+    let is_here = "subdbid = (SELECT oid FROM pg_database WHERE datname = current_database())";
+    exists(&format!("JOIN pg_subscription ON subenabled AND {is_its_own} AND {is_here}")).await
 }
 
 /// Does the work that a passive handle has skipped, and makes it active.

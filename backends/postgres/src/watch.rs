@@ -97,8 +97,7 @@ impl Follower {
     /// Reads the next part of the log.
     async fn read(&mut self) -> Result<()> {
         let (first, until) = self.range.clone();
-        let call = Call::new("changes")
-            .number(self.position.0)
+        let call = Call::changes(self.position.0)
             .with(self.position.1, tokio_postgres::types::Type::INT4)
             .bytes(first)
             .bytes(until)

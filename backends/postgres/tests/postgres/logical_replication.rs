@@ -1,12 +1,13 @@
 //! Tests a store that a logical subscription replicates from the `blue` database to the `green` database.
 
+use futures_util::TryStreamExt as _;
 use kvdb_core::recipes::Queue;
 use kvdb_core::{
     Comparison, ErrorKind, Handle, KvdbExt, NativeCompare, NativeOp, NativeSubject, NativeTxn, Options, WatchSpec,
 };
 use kvdb_test_helpers::{until_blocking, warnings};
 
-use super::shared_server::create_statements;
+use super::shared_server::{create_statements, neighbour};
 use super::*;
 
 const HOUR: Duration = Duration::from_secs(3_600);
@@ -265,6 +266,47 @@ async fn a_reader_does_not_replace_a_copy_that_is_dropped() {
         has_store() || moving.green("SELECT count(*) FROM pg_stat_activity WHERE query ~ 'kvdb_keep[(]'") != "0"
     });
     assert!(!has_store());
+}
+
+/// A clone inherits the list of subscribed tables, but not the subscription.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: postgres; run: gate"]
+async fn a_clone_of_a_subscriber_is_maintained() {
+    let moving = Move::new().await;
+    moving.green("ALTER SUBSCRIPTION move DISABLE");
+    until_blocking("the subscription is paused", || moving.green("SELECT count(pid) FROM pg_stat_subscription") == "0");
+    moving.server.postgres_script("createdb --template=green staging").unwrap();
+    moving.green("ALTER SUBSCRIPTION move ENABLE");
+    moving.handle("staging", "app").await.get("a").await.unwrap();
+    assert_eq!(moving.server.psql(0, "staging", "SELECT count(*) > 0 FROM kvdb.deadlines").unwrap(), "t");
+}
+
+/// All databases of a server share `pg_subscription`.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: postgres; run: gate"]
+async fn a_store_without_a_subscription_opens_while_the_subscriptions_are_locked() {
+    let server = Postgres::start(PostgresSetup::default()).unwrap();
+    write(&open(&server, &config("postgres")).await, "setting", "1").await;
+    let admin = neighbour(&server.endpoints()[0]).await;
+    admin.batch_execute("BEGIN; LOCK TABLE pg_subscription").await.unwrap();
+    assert!(get(&open(&server, &config("postgres")).await, "setting").await.is_some());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: postgres; run: gate"]
+async fn a_watch_that_is_ahead_of_the_copy_ends_and_changes_nothing() {
+    let moving = Move::new().await;
+    let before = moving.green(UPKEEP);
+    let copy = moving.copy().await;
+    let mut feed = watch(&copy, KeyRange::all(), None).await;
+    let newest = write(&moving.source, "a", "1").await;
+    assert_eq!(changes(&mut feed).await, ["+a"]);
+
+    // To the watch, this is the same as reconnecting from the source to a copy that lags.
+    moving.green(&format!("DELETE FROM kvdb.flushed WHERE revision = {newest}"));
+    let ended = tokio::time::timeout(SOON, feed.changes.try_for_each(async |_| Ok(()))).await.unwrap();
+    assert_eq!(moving.green(UPKEEP), before);
+    assert!(ended.is_err_and(|error| matches!(error.kind(), ErrorKind::FutureRevision { .. })));
 }
 
 /// Returns the shell blocks of the page's section on moving a store.
