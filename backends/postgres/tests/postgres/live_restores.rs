@@ -269,6 +269,22 @@ async fn the_manual_replaces_the_schema_only_with_a_dump_that_has_keys() {
     assert_eq!(shop.connect().await.count("").await.unwrap(), 1);
 }
 
+/// The checks accept a dump with any keys, such as that of another app.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: postgres; run: gate"]
+async fn the_manual_keeps_a_dump_of_the_store_that_it_replaces() {
+    let shop = Shop::without_tables().await;
+    for heading in ["Restoring only the store", "Restoring only the rows"] {
+        shop.create_store_and_dumps(4).await;
+        shop.assert_restores(first_block(heading)).await;
+        shop.run("mv before-restoring-*.dump backup.dump").await;
+        shop.run(&format!("DATABASE_URL=shop\n{}", first_block(heading))).await;
+        assert_eq!(shop.sql(STATE), "newer saved|2|2", "{heading}");
+        shop.run("rm before-restoring-*.dump").await;
+        shop.sql("DROP SCHEMA kvdb CASCADE");
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs: postgres; run: gate"]
 async fn the_manual_replaces_the_database_only_with_a_dump_that_has_keys() {

@@ -109,6 +109,16 @@ fn a_domain_is_emptied_only_for_a_snapshot_with_keys() {
 }
 
 #[test]
+fn a_snapshot_passes_the_checks_although_a_value_exceeds_the_default_limit() {
+    let shell = Shell::new(&format!("STORE='{APP}?max_value_bytes=17000000'"));
+    shell.ok(r#"head -c 17000000 /dev/zero | kvdb --store "$STORE" put large -"#);
+    shell.ok(r#"kvdb --store "$STORE" snapshot backup.json"#);
+    shell.ok(steps(MOVING, "Take a backup", "import"));
+    shell.ok(steps(MOVING, "Restore a backup", "del --all"));
+    assert_eq!(shell.ok(r#"kvdb --store "$STORE" ls --keys"#), "large\n");
+}
+
+#[test]
 fn moving_back_needs_a_snapshot_and_a_new_store_with_keys() {
     let shell = Shell::new(&format!("OLD={APP} NEW='redb:new.redb?domain=myapp'"));
     shell.ok("kvdb --store $OLD put current 1; kvdb --store $OLD snapshot before-moving-back.json");
@@ -138,6 +148,10 @@ fn a_file_is_replaced_only_by_a_backup_with_keys() {
     shell.ok(restore);
     assert_eq!(shell.ok(keys), "saved\n");
     assert_eq!(shell.ok("kvdb --store redb:before-restoring/app.redb ls --keys"), "newer\nsaved\n");
+
+    shell.ok("rm -r app.redb before-restoring");
+    shell.ok(restore);
+    assert_eq!(shell.ok(keys), "saved\n", "a lost file is restored too");
 }
 
 #[test]
@@ -197,6 +211,10 @@ fn zookeepers_data_is_replaced_only_by_a_backup_with_keys() {
     shell.copy(&spare_data, "backup");
     shell.ok(restore);
     shell.ok("diff -r backup/version-2 data/version-2; test -s data/before-restoring/version-2/log.ff");
+
+    shell.ok("rm -r data/version-2 data/before-restoring");
+    shell.ok(restore);
+    shell.ok("diff -r backup/version-2 data/version-2");
 }
 
 /// The server first plays the spare one, and then the primary that starts on the restored directory.
