@@ -8,7 +8,7 @@ use kvdb_core::backend::decorator::Decorator;
 use kvdb_core::backend::details;
 use kvdb_core::prelude::*;
 use kvdb_core::recipes::Mirror;
-use kvdb_core::{Backend, Batch, Limits, Outcome};
+use kvdb_core::{Backend, Batch, Limits, Op, Outcome};
 use kvdb_testsuite::help::expect_kind;
 use kvdb_testsuite::{Ctx, Proof, ensure, ensure_eq};
 use tokio::time::sleep;
@@ -20,6 +20,8 @@ tests! {
         "a mirror adopts no foreign key that is written during an idle comparison", needs(LEASES) => idle_comparison;
         "a mirror owns the copies of a split commit whose reply is lost", needs(LEASES) => split_commit;
         "a mirror owns a copy that is too large to share a commit with the position", needs(LEASES) => large_copy;
+        "a mirror owns a large copy that it wrote just before its first run failed", needs(LEASES) => resumed_copy;
+        "a mirror adopts no foreign key after its target has moved to lower revisions", needs(LEASES) => moved_target;
     }
 }
 
@@ -216,4 +218,53 @@ async fn large_copy(ctx: Ctx) -> Proof {
     Mirror::new(&from, &to).once().run().await?;
     ensure_eq!(to.count("new").await?, 1);
     deletes_new_copies(&from, &to).await
+}
+
+async fn resumed_copy(ctx: Ctx) -> Proof {
+    let from = kvdb::connect("mem:").await?;
+    let to = Cramped::open(&ctx, false).await?;
+    from.put("kept", "1").await?;
+    from.put("new/large", vec![0; Cramped::BYTES - 200]).await?;
+    let failing = Cramped::open(&ctx, true).await?;
+    ensure!(Mirror::new(&from, &failing).once().run().await.is_err());
+    ensure_eq!(to.count("new").await?, 1);
+    drop(failing);
+    sleep(6 * IDLE).await;
+    Mirror::new(&from, &to).once().run().await?;
+    deletes_new_copies(&from, &to).await
+}
+
+/// A target whose positions name revisions that it hasn't reached, as if its keys had been copied from an older server.
+#[derive(Debug)]
+struct Moved(Arc<dyn Backend>);
+
+impl Decorator for Moved {
+    fn inner(&self) -> &dyn Backend {
+        &*self.0
+    }
+
+    fn capabilities(&self) -> Capabilities {
+        self.0.capabilities().difference(Capabilities::NATIVE_TXN)
+    }
+
+    async fn commit(&self, batch: &Batch) -> Result<Outcome> {
+        let mut batch = batch.clone();
+        for op in &mut batch.ops {
+            if let Op::Put { value, .. } = op {
+                *value = String::from_utf8_lossy(value).replace(r#""committed":"#, r#""committed":1000"#).into();
+            }
+        }
+        self.0.commit(&batch).await
+    }
+}
+
+async fn moved_target(ctx: Ctx) -> Proof {
+    let to = ctx.open().await?;
+    let from = source_of_an_idle_mirror(&ctx.open_over(Options::new(), Moved).await?).await?;
+    to.put("foreign", "1").await?;
+    protects_foreign_key(&from, &to).await?;
+    // Saving the position must not keep the old server's revision either.
+    from.lock("nightly").await?.release().await?;
+    Mirror::new(&from, &to).once().run().await?;
+    protects_foreign_key(&from, &to).await
 }

@@ -80,7 +80,11 @@ impl Run {
             self.progress.total = Some(source.count().await.map_err(stop_for_source_error)?);
         }
         let mut position = match begun {
-            Some(begun) => begun,
+            Some(begun) => {
+                // An interrupted run can have written a large copy without its position.
+                target.begin(&begun).await?;
+                begun
+            }
             None => {
                 let position = self.route.begin(self.progress.revision);
                 // Save the position first, so that a restart resumes this copy rather than an older position.

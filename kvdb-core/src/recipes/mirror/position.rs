@@ -60,6 +60,12 @@ impl Selection {
 }
 
 impl Position {
+    /// Returns the revision up to which the target's keys are the mirror's own, if this position was written at `written`.
+    /// `committed` is only higher than that if the position was copied from another server.
+    pub(super) fn own(&self, written: Revision) -> Revision {
+        self.committed.map_or(written, |committed| committed.min(written))
+    }
+
     /// Returns the position before the first key of a copy.
     pub(super) fn begin(source: &str, selection: Selection, revision: Revision) -> Self {
         Self {

@@ -94,7 +94,7 @@ impl<'a> MirrorPreview<'a> {
     ) -> Result<Self> {
         let Route { to, prefix, .. } = route;
         let kept = to.engine().peek(&to.engine().note_key(RECIPE, prefix)?).await?;
-        let own = kept.and_then(|(kept, written)| Some(route.position(&kept)?.committed.unwrap_or(written)));
+        let own = kept.and_then(|(kept, written)| Some(route.position(&kept)?.own(written)));
         let mut names = Names::read(route, from, at, skips_leased).await?;
         names.read_copies(route, "").await?;
         Ok(Self {

@@ -58,10 +58,12 @@ impl Target {
         self.kept.written > Revision::ZERO
     }
 
-    /// Saves the position at the start of a comparison. The comparison is about to visit every key of the target, so they
-    /// all count as the mirror's own from now on.
+    /// Saves the position when a comparison starts or resumes. The comparison visits every key of the target, so they all
+    /// count as the mirror's own from now on.
     pub(super) async fn begin(&mut self, position: &Position) -> Result<()> {
-        self.write(Vec::new(), position.clone()).await
+        let mut position = position.clone();
+        position.committed = None;
+        self.write(Vec::new(), position).await
     }
 
     /// Writes the changes and their position atomically. If they are too large for one commit, the changes are written
@@ -75,7 +77,7 @@ impl Target {
         let mut ops = batch.ops();
         // A commit that copies no key must not adopt the keys that others have written since the last copy.
         let copies = ops.iter().any(|op| matches!(op, TxnOp::Put { .. }));
-        let committed = (!copies).then(|| self.position.committed.unwrap_or(self.kept.written));
+        let committed = (!copies).then(|| self.position.own(self.kept.written));
         if !batch.fits(&self.room)
             && let Some((key, value)) = batch.only()
         {
