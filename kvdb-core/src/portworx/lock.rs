@@ -28,11 +28,19 @@ pub(super) async fn acquire<K: Kvdb + ?Sized>(kv: &K, key: &str, mut options: Lo
             Err(error) if is_retryable(kv, &error) && !left().is_zero() => error,
             outcome => return outcome,
         };
-        tokio::select! {
-            biased;
-            () = sleep(left()) => return Err(error),
-            () = until_reachable(kv, &name) => options.wait = Some(left()),
+        let recovery = async {
+            tokio::select! {
+                biased;
+                () = sleep(left()) => Err(error),
+                () = until_reachable(kv, &name) => Ok(()),
+            }
+        };
+        // As in any call, the timers belong to the handle's runtime, which can be idle or shut down.
+        match handle_of(kv) {
+            Some(handle) => handle.engine().within(recovery).await?,
+            None => recovery.await?,
         }
+        options.wait = Some(left());
     }
 }
 

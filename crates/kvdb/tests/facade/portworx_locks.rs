@@ -11,6 +11,7 @@ use kvdb::recipes::LockInspector;
 use kvdb::sim::{Profile, Sim};
 use kvdb::wrapper::{Before, Call, End, Interceptor, Placement};
 use kvdb::{LockOptions, Operation};
+use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
@@ -270,4 +271,41 @@ fn a_call_is_retried_outside_a_runtime() {
     };
     assert_eq!(lock.unwrap_err(), ErrorKind::Timeout);
     assert!(started.elapsed() >= wait);
+}
+
+#[test]
+fn a_call_is_retried_in_a_runtime_without_timers() {
+    let store = kvdb::blocking::connect("mem:").unwrap();
+    let kv = store.handle();
+    kv.wrap(Arc::new(Failing(ErrorKind::Unavailable))).unwrap();
+    let caller = Builder::new_current_thread().build().unwrap();
+    let lock = caller.block_on(kv.lock_with_timeout("job", "me", SECOND / 4, NO_LIMIT));
+    assert_eq!(lock.unwrap_err(), ErrorKind::Unavailable);
+}
+
+/// Opens a handle whose lock calls fail as in an outage.
+fn failing_handle(runtime: &Runtime) -> Handle {
+    let kv = runtime.block_on(kvdb::connect("mem:?timeout=200ms")).unwrap();
+    kv.wrap(Arc::new(Failing(ErrorKind::Unavailable))).unwrap();
+    kv
+}
+
+#[test]
+fn retries_end_when_the_runtime_shuts_down() {
+    let runtime = Runtime::new().unwrap();
+    let kv = failing_handle(&runtime);
+    let caller = runtime.handle().clone();
+    let mut call = pin!(kv.lock_with_timeout("job", "me", LONG_WAIT, NO_LIMIT));
+    assert!(caller.block_on(async { call.as_mut().now_or_never() }).is_none());
+    drop(runtime);
+    assert_eq!(caller.block_on(call).unwrap_err(), ErrorKind::Closed);
+}
+
+#[test]
+fn retries_end_if_the_handles_runtime_is_idle() {
+    let idle = Builder::new_current_thread().enable_all().build().unwrap();
+    let kv = failing_handle(&idle);
+    let call = kv.lock_with_timeout("job", "me", 30 * SECOND, NO_LIMIT);
+    let error = Runtime::new().unwrap().block_on(call).unwrap_err();
+    assert!(error.message().contains("has not run"), "{error}");
 }
