@@ -21,6 +21,7 @@ tests! {
         "a mirror owns the copies of a split commit whose reply is lost", needs(LEASES) => split_commit;
         "a mirror owns a copy that is too large to share a commit with the position", needs(LEASES) => large_copy;
         "a mirror owns a large copy that it wrote just before its first run failed", needs(LEASES) => resumed_copy;
+        "a mirror adopts no foreign key if its resumed copy fails", needs(LEASES) => rejected_copy;
         "a mirror adopts no foreign key after its target has moved to lower revisions", needs(LEASES) => moved_target;
     }
 }
@@ -232,6 +233,18 @@ async fn resumed_copy(ctx: Ctx) -> Proof {
     sleep(6 * IDLE).await;
     Mirror::new(&from, &to).once().run().await?;
     deletes_new_copies(&from, &to).await
+}
+
+async fn rejected_copy(ctx: Ctx) -> Proof {
+    let from = ctx.open_over(Options::new(), Identified).await?;
+    let to = kvdb::connect("mem:?max_value_bytes=2000").await?;
+    from.put("big", vec![0; 3_000]).await?;
+    from.put("kept", "1").await?;
+    ensure!(Mirror::new(&from, &to).once().run().await.is_err());
+    to.put("foreign", "1").await?;
+    ensure!(Mirror::new(&from, &to).delete().once().run().await.is_err());
+    from.delete("big").await?;
+    protects_foreign_key(&from, &to).await
 }
 
 /// A target whose positions name revisions that it hasn't reached, as if its keys had been copied from an older server.

@@ -79,12 +79,9 @@ impl Run {
         if self.settings.counted {
             self.progress.total = Some(source.count().await.map_err(stop_for_source_error)?);
         }
+        let is_resumed = begun.is_some();
         let mut position = match begun {
-            Some(begun) => {
-                // An interrupted run can have written a large copy without its position.
-                target.begin(&begun).await?;
-                begun
-            }
+            Some(begun) => begun,
             None => {
                 let position = self.route.begin(self.progress.revision);
                 // Save the position first, so that a restart resumes this copy rather than an older position.
@@ -103,6 +100,8 @@ impl Run {
             self.progress.read += u64::from(!matches!(side, Side::Right(_)));
             let Some(side) = self.leased.filter(side).and_then(|side| names.pair_up(side)) else { continue };
             let (key, change) = match side {
+                // The interrupted run may have written this copy without its position. Copying it again records its owner.
+                Side::Both(ours, _) if is_resumed && target.writes_alone(&ours) => (ours.key, Some(Some(ours.value))),
                 Side::Both(ours, theirs) if is_same(&ours, &theirs) => (ours.key, None),
                 Side::Left(pair) | Side::Both(pair, _) => (pair.key, Some(Some(pair.value))),
                 Side::Right(pair) => (pair.key, Some(None)),

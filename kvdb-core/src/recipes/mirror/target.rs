@@ -7,8 +7,8 @@ use super::route::Route;
 use crate::engine::for_recipes::directory;
 use crate::types::Note;
 use crate::{
-    Bytes, CallOptions, Compare, Error, ErrorKind, Fence, GetOptions, Handle, Kvdb, Precondition, PutOptions, Result,
-    Revision, Txn, TxnOp,
+    Bytes, CallOptions, Compare, Error, ErrorKind, Fence, GetOptions, Handle, KvPair, Kvdb, Precondition, PutOptions,
+    Result, Revision, Txn, TxnOp,
 };
 
 /// The name of this recipe in the lock and in the key of the position.
@@ -44,6 +44,11 @@ impl Target {
         &self.room
     }
 
+    /// Returns whether a copy of `pair` is too large to share a commit with the position.
+    pub(super) fn writes_alone(&self, pair: &KvPair) -> bool {
+        !Batch::of(pair.key.clone(), Some(pair.value.clone()), &self.room).fits(&self.room)
+    }
+
     /// Reads the stored position. Returns `None` if there is none, or if it belongs to another source.
     pub(super) async fn read_position(&mut self, route: &Route) -> Result<Option<Position>> {
         let found = self.to.engine().peek(&self.kept.key).await?;
@@ -58,12 +63,10 @@ impl Target {
         self.kept.written > Revision::ZERO
     }
 
-    /// Saves the position when a comparison starts or resumes. The comparison visits every key of the target, so they all
-    /// count as the mirror's own from now on.
+    /// Saves the position at the start of a comparison. The comparison is about to visit every key of the target, so they
+    /// all count as the mirror's own from now on.
     pub(super) async fn begin(&mut self, position: &Position) -> Result<()> {
-        let mut position = position.clone();
-        position.committed = None;
-        self.write(Vec::new(), position).await
+        self.write(Vec::new(), position.clone()).await
     }
 
     /// Writes the changes and their position atomically. If they are too large for one commit, the changes are written
