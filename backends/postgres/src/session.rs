@@ -38,7 +38,7 @@ pub(crate) async fn configure(link: &mut Link) -> Result<()> {
         AND has_function_privilege('pg_stat_get_activity(integer)', 'EXECUTE') AS sees_activity,
         has_table_privilege('pg_locks', 'SELECT') AND has_table_privilege('pg_class', 'SELECT')
         AND has_function_privilege('pg_lock_status()', 'EXECUTE') AS sees_locks,
-        has_table_privilege('pg_subscription_rel', 'SELECT') AND has_table_privilege('pg_database', 'SELECT')
+        has_table_privilege('pg_subscription_rel', 'SELECT')
         AND has_column_privilege('pg_subscription', 'subenabled', 'SELECT') AS sees_subscriptions,
         has_column_privilege('pg_subscription', 'oid', 'SELECT') AS sees_subscription_ids";
     let row = link.row(SQL, &[(&link.process, Type::INT4)]).await?;

@@ -86,8 +86,9 @@ async fn is_subscribed(link: &Link) -> Result<bool> {
     }
     // PostgreSQL 13 hides the id from ordinary roles, so any enabled subscription of the database counts there.
     let is_its_own = if link.sees_subscription_ids { "pg_subscription.oid = srsubid" } else { "true" };
-    // A database that was cloned from a subscriber inherits `pg_subscription_rel`.
-    let is_here = "subdbid = (SELECT oid FROM pg_database WHERE datname = current_database())";
+    // A database that was cloned from a subscriber inherits `pg_subscription_rel`. Some roles may not read `pg_database`.
+    let is_here =
+        "(pg_identify_object('pg_database'::regclass, subdbid, 0)).identity = quote_ident(current_database())";
     exists(&format!("JOIN pg_subscription ON subenabled AND {is_its_own} AND {is_here}")).await
 }
 

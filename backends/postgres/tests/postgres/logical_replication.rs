@@ -234,6 +234,9 @@ async fn a_subscription_counts_only_if_it_covers_the_store_and_the_role_can_see_
     moving.green("REVOKE SELECT (oid) ON pg_subscription FROM PUBLIC");
     moving.handle("green", "app").await.get("a").await.unwrap();
     assert!(!moving.is_maintained());
+    moving.green("REVOKE SELECT ON pg_database FROM PUBLIC");
+    moving.handle("green", "app").await.get("a").await.unwrap();
+    assert!(!moving.is_maintained());
     moving.green("REVOKE SELECT ON pg_subscription_rel FROM PUBLIC");
     moving.handle("green", "app").await.get("a").await.unwrap();
     assert!(moving.is_maintained());
