@@ -49,6 +49,11 @@ impl Engine {
         self.core.within(future).await
     }
 
+    /// Adds the call and the backend to an error that lacks them.
+    pub(crate) fn explain(&self, operation: Operation, key: &str, error: crate::Error) -> crate::Error {
+        self.core.explain(operation, key, error)
+    }
+
     pub(crate) fn random(&self) -> &Generator {
         &self.core.random
     }

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::key::stored;
 use crate::backend::sleep;
-use crate::{CallOptions, Error, ErrorKind, Handle, Kvdb, LockGuard, LockOptions, Result};
+use crate::{CallOptions, Error, ErrorKind, Handle, Kvdb, LockGuard, LockOptions, Operation, Result};
 
 /// The pause before each retry, in case the call has failed immediately.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -37,7 +37,10 @@ pub(super) async fn acquire<K: Kvdb + ?Sized>(kv: &K, key: &str, mut options: Lo
         };
         // As in any call, the timers belong to the handle's runtime, which can be idle or shut down.
         match handle_of(kv) {
-            Some(handle) => handle.engine().within(recovery).await?,
+            Some(handle) => {
+                let engine = handle.engine();
+                engine.within(recovery).await.map_err(|error| engine.explain(Operation::Lock, &name, error))?;
+            }
             None => recovery.await?,
         }
         options.wait = Some(left());

@@ -308,4 +308,5 @@ fn retries_end_if_the_handles_runtime_is_idle() {
     let call = kv.lock_with_timeout("job", "me", 30 * SECOND, NO_LIMIT);
     let error = Runtime::new().unwrap().block_on(call).unwrap_err();
     assert!(error.message().contains("has not run"), "{error}");
+    assert_eq!(error.key(), Some("job"));
 }
