@@ -20,7 +20,7 @@ tests! {
         "a mirror adopts no foreign key that is written during an idle comparison", needs(LEASES) => idle_comparison;
         "a mirror owns the copies of a split commit whose reply is lost", needs(LEASES) => split_commit;
         "a mirror owns a copy that is too large to share a commit with the position", needs(LEASES) => large_copy;
-        "a mirror owns a large copy that it wrote just before its first run failed", needs(LEASES) => resumed_copy;
+        "a mirror owns a large copy that it wrote just before a comparison failed", needs(LEASES) => resumed_copy;
         "a mirror adopts no foreign key if its resumed copy fails", needs(LEASES) => rejected_copy;
         "a mirror adopts no foreign key after its target has moved to lower revisions", needs(LEASES) => moved_target;
     }
@@ -224,14 +224,18 @@ async fn large_copy(ctx: Ctx) -> Proof {
 async fn resumed_copy(ctx: Ctx) -> Proof {
     let from = kvdb::connect("mem:").await?;
     let to = Cramped::open(&ctx, false).await?;
-    from.put("kept", "1").await?;
-    from.put("new/large", vec![0; Cramped::BYTES - 200]).await?;
+    let large = vec![0; Cramped::BYTES - 200];
+    from.put("kept", large.clone()).await?;
+    Mirror::new(&from, &to).once().run().await?;
+    let older_copy = to.get("kept").await?.map(|pair| pair.modified_index);
+    from.put("new/large", large).await?;
     let failing = Cramped::open(&ctx, true).await?;
-    ensure!(Mirror::new(&from, &failing).once().run().await.is_err());
+    ensure!(Mirror::new(&from, &failing).compare().once().run().await.is_err());
     ensure_eq!(to.count("new").await?, 1);
     drop(failing);
     sleep(6 * IDLE).await;
     Mirror::new(&from, &to).once().run().await?;
+    ensure_eq!(to.get("kept").await?.map(|pair| pair.modified_index), older_copy);
     deletes_new_copies(&from, &to).await
 }
 

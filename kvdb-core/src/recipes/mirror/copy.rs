@@ -100,8 +100,10 @@ impl Run {
             self.progress.read += u64::from(!matches!(side, Side::Right(_)));
             let Some(side) = self.leased.filter(side).and_then(|side| names.pair_up(side)) else { continue };
             let (key, change) = match side {
-                // The interrupted run may have written this copy without its position. Copying it again records its owner.
-                Side::Both(ours, _) if is_resumed && target.writes_alone(&ours) => (ours.key, Some(Some(ours.value))),
+                // Copying the key again records that it is the mirror's own.
+                Side::Both(ours, theirs) if is_resumed && target.may_lack_position(&theirs) => {
+                    (ours.key, Some(Some(ours.value)))
+                }
                 Side::Both(ours, theirs) if is_same(&ours, &theirs) => (ours.key, None),
                 Side::Left(pair) | Side::Both(pair, _) => (pair.key, Some(Some(pair.value))),
                 Side::Right(pair) => (pair.key, Some(None)),

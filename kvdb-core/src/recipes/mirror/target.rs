@@ -44,9 +44,10 @@ impl Target {
         &self.room
     }
 
-    /// Returns whether a copy of `pair` is too large to share a commit with the position.
-    pub(super) fn writes_alone(&self, pair: &KvPair) -> bool {
-        !Batch::of(pair.key.clone(), Some(pair.value.clone()), &self.room).fits(&self.room)
+    /// Returns whether the mirror may have written `copy` without its position, because they don't fit in one commit.
+    pub(super) fn may_lack_position(&self, copy: &KvPair) -> bool {
+        copy.modified_index > self.position.own(self.kept.written)
+            && !Batch::of(copy.key.clone(), Some(copy.value.clone()), &self.room).fits(&self.room)
     }
 
     /// Reads the stored position. Returns `None` if there is none, or if it belongs to another source.
