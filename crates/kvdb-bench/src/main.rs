@@ -46,7 +46,7 @@ struct Arguments {
     /// List the rows
     #[arg(long)]
     list: bool,
-    /// Measure the rows and the growth, and write this crate's README, and the plots into DIR/plots; 20 rounds end within 10 minutes
+    /// Measure the rows and the growth, and write this crate's README, DIR/plots and the rates in DIR/performance.md; 20 rounds end within 10 minutes
     #[arg(long, value_name = "DIR", conflicts_with_all = ["json", "only", "window", "fsync"])]
     report: Option<PathBuf>,
     /// Use the short windows of a report

@@ -1,7 +1,8 @@
-//! `--report`: measures everything, and writes the README of this crate and the plots of the manual.
+//! `--report`: measures everything, and writes the README of this crate and the manual's plots and rates.
 
 mod child;
 mod plot;
+mod rates;
 mod text;
 
 use std::fs;
@@ -59,7 +60,8 @@ pub(crate) fn write(
     for (plot, curves) in &run.plots {
         fs::write(plots.join(plot.name).with_extension("svg"), plot::svg(plot, curves)?)?;
     }
-    Ok(fs::write(Path::new(env!("CARGO_MANIFEST_DIR")).join("README.md"), text::page(&run)?)?)
+    fs::write(Path::new(env!("CARGO_MANIFEST_DIR")).join("README.md"), text::page(&run)?)?;
+    rates::write(&docs.join("performance.md"), &run.pairs)
 }
 
 impl Run {

@@ -2,7 +2,7 @@
 
 use std::fmt::{self, Write as _};
 
-use super::Run;
+use super::{Run, rates};
 use crate::growth::{Curve, MOST_RISE, Plot};
 use crate::pairs::{Measured, Quartiles, Target, Unit, Verdict};
 
@@ -46,32 +46,13 @@ const STORES: [(&str, &str, &str); 6] = [
     ),
 ];
 
-/// The pairs that open the page, by their `what`: concurrent puts on each server.
-const HEADLINES: [&str; 5] = [
-    "etcd put, 128 tasks",
-    "Consul put, 64 tasks",
-    "ZooKeeper put, 128 tasks",
-    "PostgreSQL put, 64 tasks of one handle",
-    "Redis put, 64 tasks",
-];
-
 pub(super) fn page(run: &Run) -> Result<String, fmt::Error> {
     let mut page = "# Benchmark results\n\n".to_owned();
     if cfg!(debug_assertions) || run.rounds < 20 {
         page.push_str("**This was a trial with a debug build or few rounds. Do not rely on its times.**\n\n");
     }
-    for pair in HEADLINES.iter().filter_map(|what| run.pairs.iter().find(|pair| pair.what == *what)) {
-        let Measured { what, against, ratio, .. } = pair;
-        writeln!(
-            page,
-            "- {what}: {}, **{}** times the rate of {}.",
-            value(pair),
-            number(ratio.median),
-            escaped(against)
-        )?;
-    }
     page.push_str(
-        "\nEach row below compares kvdb with something that you could use instead. The **ratio** is kvdb / the other side. For a rate, more\n\
+        "Each row below compares kvdb with something that you could use instead. The **ratio** is kvdb / the other side. For a rate, more\n\
          than 1 is better; for a time, less is better. [Method](#method) explains the other columns and names the workloads.\n",
     );
     for (store, heading, note) in STORES {
@@ -98,17 +79,20 @@ pub(super) fn page(run: &Run) -> Result<String, fmt::Error> {
     page.push_str(include_str!("apart.md"));
     page.push_str(
         "\nOther pages have the [load of an idle handle][shared_servers] and the [build times][crates#what-a-feature-costs].\n\n\
-         [crates#what-a-feature-costs]: ../../docs/crates.md#what-a-feature-costs\n[shared_servers]: ../../docs/shared_servers.md\n",
+         [crates#what-a-feature-costs]: ../../docs/crates.md#what-a-feature-costs\n[rates]: ../../docs/performance.md#rates\n\
+         [shared_servers]: ../../docs/shared_servers.md\n",
     );
     Ok(page)
 }
 
 fn method(page: &mut String, run: &Run) -> fmt::Result {
     let Run { command, machine, rounds, .. } = run;
+    let version = env!("CARGO_PKG_VERSION");
     writeln!(
         page,
         "\n## Method\n\n\
-         This command writes this page and the plots. Copy the headlines into `docs/performance.md` and the README afterwards.\n\n```sh\n{command}\n```\n\n\
+         These are the results of kvdb {version}. The command below writes this page, the plots and [the manual's rates][rates].\n\
+         Afterwards, copy the headlines into the repository's README; a test compares them.\n\n```sh\n{command}\n```\n\n\
          The machine had {machine}.\nIt also ran the servers, each with one node.\n\n\
          Each of {rounds} rounds runs the other side, kvdb and the other side again, for some tens of milliseconds each. The **ratio** is\n\
          the median of the rounds, with the quartiles in brackets. Compare ratios only, because the speed of a machine varies.\n\
@@ -126,8 +110,8 @@ fn method(page: &mut String, run: &Run) -> fmt::Result {
 const CAUSES: &[(&[&str], &str)] = &[
     (
         &["etcd put with `batch=true`, 128 tasks"],
-        "**Batched puts on etcd.** Client and server share the cores. The server takes more than half of the CPU time, and with\n\
-         two transactions under way a quarter of the time is idle.",
+        "**Batched puts on etcd.** Client and server share the cores. The server takes most of the CPU time, and with only\n\
+         two transactions under way the cores are partly idle.",
     ),
     (
         &["Consul put, 64 tasks", "Consul get, 64 tasks"],
@@ -137,15 +121,14 @@ const CAUSES: &[(&[&str], &str)] = &[
     ),
     (
         &["Consul get, 1 task", "Consul get with `batch=true`, 1 task"],
-        "**A lone get on Consul.** The cost is the same with and without `batch=true`: kvdb uses about 40 µs more CPU time than\n\
-         the raw client, and a get from a local agent takes only about 200 µs. No single step causes the gap. Each request runs in\n\
-         its own task and yields once, which wakes a second thread. Both steps protect the budget of connections, and together\n\
-         they lower the ratio by about 0.04.",
+        "**A lone get on Consul.** The cost is the same with and without `batch=true`: kvdb uses more CPU time than the raw\n\
+         client, which shows because a local agent replies so quickly. No single step causes the gap. A small part of it is that each\n\
+         request runs in its own task and yields once, which wakes a second thread. Both steps protect the budget of connections.",
     ),
     (
         &["ZooKeeper put, 128 tasks"],
-        "**Puts by 128 tasks on ZooKeeper.** A session has at most 64 commits in progress, and the raw client has 128. The gap\n\
-         is smaller when the raw client has the same limit. kvdb also uses more CPU time, on cores that the server shares.",
+        "**Puts by 128 tasks on ZooKeeper.** kvdb uses more CPU time, on cores that the server shares. A session has at most\n\
+         64 commits in progress, but that limit explains little: the gap remains when the raw client has it too.",
     ),
     (
         &["redb get with `cached_rows=0`, 1 task"],
@@ -224,11 +207,11 @@ fn line(page: &mut String, pair: &Measured) -> fmt::Result {
     // Show CPU only for throughput pairs: a side that prepares or waits during its window uses CPU that belongs to no
     // operation.
     let cpu = if pair.unit == Unit::PerSecond { number(pair.cpu_ratio.median) } else { String::new() };
+    let value = if rates::shows(what) { "[see Rates][rates]".to_owned() } else { value(pair) };
     write!(
         page,
-        "| `{row}` | {what} | {} | {} | **{ratio}** ({spread}) | {control} | {cpu} | ",
-        escaped(against),
-        value(pair)
+        "| `{row}` | {what} | {} | {value} | **{ratio}** ({spread}) | {control} | {cpu} | ",
+        escaped(against)
     )?;
     match target {
         Target::None => write!(page, "none")?,
@@ -306,13 +289,12 @@ mod tests {
     }
 
     #[test]
-    fn the_page_opens_with_the_first_pair_of_each_headline() {
-        let pairs =
-            [5, 20].map(|ours| Measured { what: HEADLINES[0].to_owned(), ..measured("etcd", ours, 10, Target::None) });
-        let page = page(&Run { pairs: pairs.into(), ..Run::default() }).unwrap();
-        let (opening, _) = page.split_once("Each row below").unwrap();
-        let results: Vec<_> = opening.lines().filter(|line| line.starts_with("- ")).collect();
-        assert_eq!(results, ["- etcd put, 128 tasks: 5 ns, **0.50** times the rate of a Vec&lt;u8>."]);
+    fn a_rate_that_the_manual_shows_is_linked_and_not_repeated() {
+        let pair = |what: &str| Measured { what: what.to_owned(), ..measured("etcd", 5, 10, Target::None) };
+        let pairs = vec![pair("etcd put, 1 task"), pair("etcd put, 16 tasks")];
+        let page = page(&Run { pairs, ..Run::default() }).unwrap();
+        assert!(page.contains("| etcd put, 1 task | a Vec&lt;u8> | [see Rates][rates] |"), "{page}");
+        assert!(page.contains("| etcd put, 16 tasks | a Vec&lt;u8> | 5 ns |"), "{page}");
     }
 
     #[test]

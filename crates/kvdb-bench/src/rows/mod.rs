@@ -76,8 +76,8 @@ pub(crate) struct Row {
 }
 
 impl Row {
-    /// Returns whether `--report` runs this row. Queue rows take minutes, so their figures are kept in `page/apart.md`
-    /// instead.
+    /// Returns whether `--report` runs this row. Queue rows take minutes, so their figures are copied into
+    /// `docs/performance.md` instead.
     pub(crate) fn is_in_report(&self) -> bool {
         self.server != QUEUE_SERVERS
     }
@@ -277,8 +277,8 @@ pub(crate) const ROWS: &[Row] = &[
         name: "zookeeper-calls",
         alias: Some("P18"),
         server: "zookeeper",
-        what: "ZooKeeper put and get, 16 and 128 tasks, against the same requests by zookeeper-client",
-        goals: &[WITHIN; 5],
+        what: "ZooKeeper put by 1, 16 and 128 tasks and get by 16 and 128, against the same requests by zookeeper-client",
+        goals: &[WITHIN; 6],
         open: zookeeper!(zookeeper::calls),
     },
     Row {
@@ -288,6 +288,14 @@ pub(crate) const ROWS: &[Row] = &[
         what: "PostgreSQL durable put by 1, 16 and 64 tasks, then by 16 and 64 handles, against bare SQL that orders commits, and against inserts",
         goals: &[Goal::of(Target::None); 6],
         open: postgres!(postgres::puts),
+    },
+    Row {
+        name: "postgres-get",
+        alias: None,
+        server: "postgres",
+        what: "PostgreSQL get by 64 tasks of one handle, against selects by primary key",
+        goals: &[REPORTED],
+        open: postgres!(postgres::gets),
     },
     Row {
         name: "redis-calls",

@@ -1,4 +1,4 @@
-//! Puts to PostgreSQL, compared with bare SQL.
+//! Puts and gets on PostgreSQL, compared with bare SQL.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -28,6 +28,7 @@ const SCHEMA: &str = "
         INSERT INTO raw_log (key, value) VALUES (k, v);
     END $$";
 const INSERT: &str = "INSERT INTO raw VALUES ($1, $2) ON CONFLICT (key) DO UPDATE SET value = excluded.value";
+const SELECT: &str = "SELECT value FROM raw WHERE key = $1";
 /// Committing this statement waits until all earlier commits are on disk.
 const FLUSH: &str = "SELECT pg_logical_emit_message(true, '', '')";
 
@@ -48,6 +49,7 @@ struct Raw {
     insert: Statement,
     put: Statement,
     flush: Statement,
+    select: Statement,
 }
 
 /// The fields are dropped in this order: clients, runtime, server.
@@ -89,6 +91,31 @@ pub(super) fn puts(_: &Setup<'_>) -> Result<Vec<Pair>, Failure> {
     ])
 }
 
+pub(super) fn gets(_: &Setup<'_>) -> Result<Vec<Pair>, Failure> {
+    let ours = Arc::new(open()?);
+    let raw = Arc::clone(&ours);
+    let kv = ours.handles.first().cloned().ok_or("no handle")?;
+    ours.runtime.block_on(async {
+        let Raw { client, insert, .. } = &**raw.raw.first().ok_or("no connection")?;
+        for key in (0..HANDLES).flat_map(own_keys) {
+            kv.put(&key, value()).await?;
+            client.execute(insert, &[&key.as_bytes(), &&*value()]).await?;
+        }
+        Ok::<_, Failure>(())
+    })?;
+    Ok(vec![Pair {
+        what: "PostgreSQL get, 64 tasks of one handle",
+        against: "selects by primary key, a connection for each task",
+        window: WINDOW,
+        ours: side(move |window| {
+            run_tasks(&ours.runtime, HANDLES, window, |task, end| our_gets(kv.clone(), task, end))
+        }),
+        raw: side(move |window| {
+            run_tasks(&raw.runtime, HANDLES, window, |task, end| raw_gets(raw.raw.get(task).cloned(), task, end))
+        }),
+    }])
+}
+
 async fn connect(server: &Postgres) -> Result<Handle, Failure> {
     let options = Options::new().username(Postgres::OWNER.0).set("database", "postgres");
     let kv = Handle::connect(&kvdb_postgres::FACTORY, server.endpoints(), DOMAIN, &options).await?;
@@ -114,6 +141,7 @@ fn open() -> Result<Fixture, Failure> {
                 insert: client.prepare(INSERT).await?,
                 put: client.prepare("SELECT raw_put($1, $2, $3)").await?,
                 flush: client.prepare(FLUSH).await?,
+                select: client.prepare(SELECT).await?,
                 client,
             }));
         }
@@ -133,7 +161,7 @@ async fn our_puts(kv: Option<Handle>, task: usize, end: Instant) -> Result<u64, 
 }
 
 async fn raw_puts(raw: Option<Arc<Raw>>, sql: Sql, task: usize, end: Instant) -> Result<u64, Failure> {
-    let Raw { client, insert, put, flush } = &*raw.ok_or("no connection")?;
+    let Raw { client, insert, put, flush, .. } = &*raw.ok_or("no connection")?;
     let (keys, value, mut at, mut operations) = (own_keys(task), value(), 0, 0);
     while Instant::now() < end {
         let (key, value) = (next(&keys, &mut at).as_bytes(), &*value);
@@ -145,6 +173,29 @@ async fn raw_puts(raw: Option<Arc<Raw>>, sql: Sql, task: usize, end: Instant) ->
                 tokio::try_join!(biased; written, client.execute(flush, &[]))?.0
             }
         };
+        operations += 1;
+    }
+    Ok(operations)
+}
+
+async fn our_gets(kv: Handle, task: usize, end: Instant) -> Result<u64, Failure> {
+    let keys = own_keys(task);
+    let mut at = 0;
+    let mut operations = 0;
+    while Instant::now() < end {
+        kv.get(next(&keys, &mut at)).await?.ok_or("a key is missing")?;
+        operations += 1;
+    }
+    Ok(operations)
+}
+
+async fn raw_gets(raw: Option<Arc<Raw>>, task: usize, end: Instant) -> Result<u64, Failure> {
+    let Raw { client, select, .. } = &*raw.ok_or("no connection")?;
+    let keys = own_keys(task);
+    let mut at = 0;
+    let mut operations = 0;
+    while Instant::now() < end {
+        client.query_one(select, &[&next(&keys, &mut at).as_bytes()]).await?;
         operations += 1;
     }
     Ok(operations)

@@ -52,6 +52,7 @@ pub(super) fn calls(_: &Setup<'_>) -> Result<Vec<Pair>, Failure> {
     let [few, many] = TASKS;
     let (put, get) = ("the same read and multi by zookeeper-client", "pipelined sync and getData by zookeeper-client");
     Ok(vec![
+        pair("ZooKeeper put, 1 task", put, 1, 1, false),
         pair("ZooKeeper put, 16 tasks", put, few, few, false),
         pair("ZooKeeper put, 128 tasks", put, many, many, false),
         pair("ZooKeeper put, 128 tasks", "the same, with 64 puts in flight like kvdb", many, BUDGET, false),

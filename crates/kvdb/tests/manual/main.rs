@@ -10,6 +10,7 @@ mod daylight_saving;
 mod examples;
 #[cfg(feature = "sim")]
 mod failover;
+mod headlines;
 mod links;
 #[cfg(all(feature = "sim", feature = "metrics"))]
 mod monitoring;
