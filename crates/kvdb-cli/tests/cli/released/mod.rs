@@ -85,6 +85,11 @@ fn scripts_of_0_1_8_work() {
 }
 
 #[test]
+fn scripts_of_0_1_9_work() {
+    replay(include_str!("0.1.9.txt"), &FILE);
+}
+
+#[test]
 #[ignore = "needs: servers; run: gate"]
 fn scripts_of_75ab508_and_48c1b1e_work_on_servers() {
     let etcd = Etcd::start(EtcdSetup::default().auth()).unwrap();
