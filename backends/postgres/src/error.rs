@@ -161,11 +161,9 @@ fn by_state(refused: &DbError) -> Failure {
             ": the store is incomplete. Wait if a restore is running, or else restore it again",
         ),
         // A call has waited for a restore, which has dropped the objects that the call was using. These texts aren't translated.
-        "XX000" if text.starts_with("cache lookup failed") || text.starts_with("could not open relation with OID") => (
-            ErrorKind::Unavailable,
-            later,
-            ": the store was replaced during the call. If this persists, restore the store again",
-        ),
+        "XX000" if text.starts_with("cache lookup failed") || text.starts_with("could not open relation with OID") => {
+            (ErrorKind::Unavailable, later, ": the store was replaced during the call")
+        }
         // Below level 4, a client can add a row during a restore, which then fails to create that table's primary key.
         "21000" => (
             ErrorKind::Unavailable,
@@ -174,9 +172,11 @@ fn by_state(refused: &DbError) -> Failure {
              If its owner opens it with `create=true`, a warning shows the repair",
         ),
         // The write lock is named after a table's OID, so a call that has waited for a restore can collide with a newer one.
-        "23505" if matches!(refused.constraint(), Some("log_pkey" | "lost_pkey")) => {
-            (ErrorKind::Unavailable, later, ": the store was replaced during the call")
-        }
+        "23505" if matches!(refused.constraint(), Some("log_pkey" | "lost_pkey")) => (
+            ErrorKind::Unavailable,
+            later,
+            ": the store was replaced during the call. If this persists, restore the store again",
+        ),
         "23505" => (ErrorKind::InvalidArgument, Refused, ": the transaction writes a key twice"),
         "54000" => (ErrorKind::InvalidArgument, Refused, ""),
         code => match code.get(..2).unwrap_or_default() {

@@ -199,5 +199,6 @@ async fn a_write_that_collides_with_another_after_a_restore_can_be_retried() {
     let (written, ()) = tokio::join!(commit(&store, Vec::new(), put("a", "2", None)), finish_other);
     let error = written.unwrap_err();
     assert_eq!((error.kind(), error.retry()), (&ErrorKind::Unavailable, Retry::Safe), "{error:?}");
+    assert!(error.message().contains("restore the store again"), "{error}");
     write(&store, "a", "2").await;
 }
