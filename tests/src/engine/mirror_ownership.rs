@@ -21,7 +21,7 @@ tests! {
         "a mirror owns the copies of a split commit whose reply is lost", needs(LEASES) => split_commit;
         "a mirror owns a copy that is too large to share a commit with the position", needs(LEASES) => large_copy;
         "a mirror owns a large copy that it wrote just before a comparison failed", needs(LEASES) => resumed_copy;
-        "a mirror adopts no foreign key if its resumed copy fails", needs(LEASES) => rejected_copy;
+        "a mirror adopts no foreign key if its resumed copy fails", needs(LEASES|REVISION_READS|WATCH_RESUME) => rejected_copy;
         "a mirror adopts no foreign key after its target has moved to lower revisions", needs(LEASES) => moved_target;
     }
 }
@@ -239,6 +239,7 @@ async fn resumed_copy(ctx: Ctx) -> Proof {
     deletes_new_copies(&from, &to).await
 }
 
+/// Only a source with history can resume a copy. With any other, `delete()` starts a comparison, which adopts every key.
 async fn rejected_copy(ctx: Ctx) -> Proof {
     let from = ctx.open_over(Options::new(), Identified).await?;
     let to = kvdb::connect("mem:?max_value_bytes=2000").await?;
