@@ -46,6 +46,8 @@ impl Decorator for Tapped {
 
     async fn watch(&self, spec: &WatchSpec) -> Result<Feed> {
         let broken = self.faults.on_break();
+        // Another thread may have called `die` since the transport let this call pass, and `broken` has missed that.
+        self.faults.pass(Call::Watch).await?;
         let feed = if self.without.contains(Capabilities::WATCH_RESUME) {
             feed::forgetful(&self.inner, spec).await?
         } else {

@@ -84,7 +84,10 @@ pub(super) async fn reconnects(ctx: Ctx) -> Proof {
         tap.faults.revive();
         eventually("they watch", async || Ok(tap.record.open_feeds() > 0)).await?;
         tap.faults.die();
-        eventually("the watch is broken", async || Ok(tap.record.open_feeds() == 0)).await?;
+        // A feed that has just been opened stays unread for as long as the read of the current state is retried.
+        let reads = tap.record.reads();
+        let has_noticed = async || Ok(tap.record.open_feeds() == 0 || tap.record.reads() > reads);
+        eventually("the watch is broken", has_noticed).await?;
         ensure!(waits.iter().all(|wait| !wait.is_finished()), "a break of the watch is taken for success");
     }
     // Changes in the meantime are noticed afterwards.
