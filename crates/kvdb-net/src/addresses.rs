@@ -6,9 +6,8 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Mutex;
 
-use tokio::net::lookup_host;
-
 use crate::mutex::locked;
+use crate::resolver::system_addresses;
 
 /// How many avoided addresses the process remembers. That covers dozens of clusters of 3 to 7 servers each.
 const REMEMBERED: usize = 256;
@@ -34,7 +33,7 @@ pub async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     let recorded = locked(&RECORDS).iter().rfind(is_wanted).map(|record| record.addresses.clone());
     let mut addresses = match recorded {
         Some(addresses) => addresses,
-        None => lookup_host((host, port)).await?.collect(),
+        None => system_addresses(host, port).await?,
     };
     let avoided = locked(&AVOIDED);
     addresses.sort_by_key(|address| avoided.iter().position(|other| other == address));

@@ -3,6 +3,7 @@
 use std::error::Error as StdError;
 use std::fmt;
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,6 +21,7 @@ use tokio_rustls::TlsConnector;
 use crate::addresses::{avoid, resolve};
 use crate::endpoint::Endpoint;
 use crate::error::root_cause;
+use crate::lookups::Unanswered;
 use crate::tls::{tls_error, tls_problem};
 
 /// How long to wait for an address before also trying the next one. RFC 8305, section 5, recommends 250 ms for TCP alone.
@@ -88,6 +90,7 @@ impl From<ConnectError> for Error {
                 Self::new(ErrorKind::Timeout, format!("the server did not reply within {limit:?}"))
                     .with_retry(Retry::Safe)
             }
+            _ if error.is_timeout() => Self::new(ErrorKind::Timeout, error.to_string()).with_retry(Retry::Safe),
             _ => Self::new(ErrorKind::Unavailable, format!("the server cannot be reached: {error}")),
         }
     }
@@ -162,6 +165,16 @@ impl Connector {
         greet: impl Fn(TcpStream) -> F,
     ) -> Result<T, E> {
         let addresses = resolve(&endpoint.host, endpoint.port).await.map_err(ConnectError::from)?;
+        self.reach_at(addresses, greet).await
+    }
+
+    /// Like [`Connector::reach`], for a host that has been resolved.
+    #[doc(hidden)] // For the backends of this workspace.
+    pub async fn reach_at<T, E: From<ConnectError>, F: Future<Output = Result<T, E>>>(
+        &self,
+        addresses: Vec<SocketAddr>,
+        greet: impl Fn(TcpStream) -> F,
+    ) -> Result<T, E> {
         let head_start = HEAD_START.min(self.timeout / u32::try_from(addresses.len().max(1)).unwrap_or(u32::MAX));
         let start = Instant::now();
         let greet = &greet;
@@ -208,6 +221,17 @@ impl ConnectError {
     pub fn is_closed(&self) -> bool {
         matches!(self, Self::Io(error) if is_closed(error))
     }
+
+    /// Returns whether the server or the DNS did not reply in time.
+    #[doc(hidden)] // For the backends of this workspace.
+    #[must_use]
+    pub fn is_timeout(&self) -> bool {
+        match self {
+            Self::Timeout(_) => true,
+            Self::Io(error) => error.get_ref().is_some_and(|cause| cause.is::<Unanswered>()),
+            Self::Tls(_) | Self::Closed(_) | Self::Protocol(_) => false,
+        }
+    }
 }
 
 /// Runs a connection attempt with a time limit.
@@ -219,6 +243,25 @@ pub async fn within<T, E: From<ConnectError>>(
     attempt: impl Future<Output = Result<T, E>>,
 ) -> Result<T, E> {
     time::timeout(limit, attempt).await.unwrap_or_else(|_| Err(ConnectError::Timeout(limit).into()))
+}
+
+/// Like [`within`], for a limit that users can raise.
+///
+/// # Errors
+/// Returns the attempt's error, or a `Timeout` that names `option` if the limit is exceeded.
+pub async fn within_option<T>(
+    option: &str,
+    limit: Duration,
+    attempt: impl Future<Output = Result<T, Error>>,
+) -> Result<T, Error> {
+    let began = Instant::now();
+    within(limit, attempt).await.map_err(|error| {
+        if error != ErrorKind::Timeout || began.elapsed() < limit {
+            return error;
+        }
+        let message = format!("{}; if it is only slow, raise {option}", error.message());
+        Error::new(ErrorKind::Timeout, message).with_retry(error.retry())
+    })
 }
 
 #[cfg(test)]

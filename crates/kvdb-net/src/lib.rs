@@ -18,6 +18,7 @@ mod error;
 mod feed;
 mod group;
 mod health;
+mod lookups;
 mod mutex;
 mod options;
 mod pages;
@@ -25,6 +26,7 @@ mod pem;
 mod pool;
 mod range;
 mod renewed;
+mod resolver;
 mod resumption;
 mod tls;
 mod verify;
@@ -34,6 +36,8 @@ mod x509;
 pub use addresses::{avoid, resolve, set_addresses};
 pub use attempt::{Attempts, SharedError};
 pub use batch::batched;
+#[doc(hidden)] // For the backends of this workspace.
+pub use connect::within_option;
 pub use connect::{ConnectError, Connection, Connector, Io, within};
 pub use credential::Credential;
 pub use endpoint::{Endpoint, parse_endpoints, uses_tls};
@@ -42,7 +46,11 @@ pub use feed::{Batches, Source, backoff, feed};
 pub use group::{Grouped, Grouping};
 pub use health::{Health, State};
 #[doc(hidden)] // For the backends of this workspace.
+pub use lookups::Lookups;
+#[doc(hidden)] // For the backends of this workspace.
 pub use mutex::locked;
+#[doc(hidden)] // For the backends of this workspace.
+pub use options::DEFAULT_TIMEOUT;
 pub use options::{invalid, timeout, user};
 pub use pages::{list, pages};
 pub use pem::read_pem;

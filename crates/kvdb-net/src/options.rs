@@ -33,6 +33,9 @@ pub fn user<'a>(username: Option<&'a str>, password: Option<&'a Secret>) -> Resu
     }
 }
 
+/// The engine's default for the `timeout` option.
+pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// Returns the `timeout` option. A backend needs it only to connect and to read the server's version, because the
 /// engine applies it to all other calls.
 ///

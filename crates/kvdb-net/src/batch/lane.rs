@@ -17,7 +17,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::order::{Order, Turn};
 use super::request::Request;
-use crate::{Call, Grouped, Grouping, SharedError, locked};
+use crate::{Call, Grouped, Grouping, Lookups, SharedError, locked};
 
 /// The maximum number of calls in a group. If a store allows fewer, more groups are sent concurrently.
 const CALLS: usize = 128;
@@ -43,6 +43,7 @@ struct Job<R: Request> {
     /// Set by the sender before it sends, or by the caller when it cancels. The side that sets it first wins.
     taken: Arc<AtomicBool>,
     open: Option<Arc<()>>,
+    lookup_deadline: Option<Instant>,
 }
 
 impl<R: Request> Lane<R> {
@@ -73,7 +74,7 @@ impl<R: Request> Lane<R> {
         let is_alone = open.as_ref().is_none_or(|open| Arc::strong_count(open) == 2);
         let (done, mut reply) = oneshot::channel();
         let taken = Arc::new(AtomicBool::new(false));
-        let mut job = Job { request, done, taken: Arc::clone(&taken), open };
+        let mut job = Job { request, done, taken: Arc::clone(&taken), open, lookup_deadline: Lookups::deadline() };
         let mut next = self.order.turn(key, R::CALL);
         let turn = match (&mut next).now_or_never() {
             Some(turn) if is_alone => {
@@ -140,6 +141,7 @@ async fn send<R: Request>(store: Arc<dyn Backend>, mut jobs: Vec<(Job<R>, Turn)>
     let store = &*store;
     jobs.retain(|(job, _)| !job.done.is_closed() && !job.taken.swap(true, Ordering::AcqRel));
     if jobs.len() > 1 {
+        let deadline = jobs.iter().filter_map(|(job, _)| job.lookup_deadline).min();
         let (requests, callers): (Vec<_>, Vec<_>) =
             jobs.iter_mut().map(|(job, _)| (&job.request, &mut job.done)).unzip();
         let abandoned = async {
@@ -148,7 +150,7 @@ async fn send<R: Request>(store: Arc<dyn Backend>, mut jobs: Vec<(Job<R>, Turn)>
             }
         };
         let replies = tokio::select! {
-            replies = R::together(store, &requests) => replies,
+            replies = Lookups::with_deadline(deadline, R::together(store, &requests)) => replies,
             () = abandoned => return,
         };
         match replies {
@@ -168,7 +170,7 @@ async fn send<R: Request>(store: Arc<dyn Backend>, mut jobs: Vec<(Job<R>, Turn)>
 async fn send_alone<R: Request>(store: &dyn Backend, mut job: Job<R>, turn: Turn) {
     let result = tokio::select! {
         biased;
-        result = job.request.alone(store) => result,
+        result = Lookups::with_deadline(job.lookup_deadline, job.request.alone(store)) => result,
         () = job.done.closed() => return,
     };
     job.finish(turn, result);

@@ -1,0 +1,284 @@
+//! Resolves host names for connection attempts, and tracks the names that the DNS has not answered.
+//!
+//! Answers are neither cached nor shared, because an address can be reassigned to another store at any time. A handle's
+//! attempts share only the knowledge that a name is slow, which they use to try other hosts and to explain a timeout.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::sync::Mutex;
+use std::time::Duration;
+use std::{fmt, io};
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use kvdb_core::backend::Gate;
+use kvdb_core::{Options, Result};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use crate::options::DEFAULT_TIMEOUT;
+use crate::{ConnectError, Endpoint, locked, resolve};
+
+/// How often a pending lookup records itself. A faster lookup leaves no record.
+const RECORD_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a name still counts as unanswered after its last lookup has failed or been abandoned.
+const RECORD_TTL: Duration = Duration::from_secs(3);
+/// How often a waiting caller reads the records.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// How long an attempt waits for a resolver that doesn't give up by itself.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(60);
+/// How far apart a slow DNS may answer the lookups of one attempt.
+const ANSWER_SPREAD: Duration = Duration::from_secs(1);
+
+tokio::task_local! {
+    static DEADLINE: Option<Instant>;
+}
+
+/// The lookups of one handle, or of one of its servers.
+#[derive(Debug)]
+pub struct Lookups {
+    dial_timeout: Duration,
+    /// Indexed by host and port.
+    records: Mutex<BTreeMap<String, Record>>,
+}
+
+#[derive(Debug)]
+struct Record {
+    host: String,
+    /// `None` if the DNS has just answered.
+    unanswered_since: Option<Instant>,
+    /// After a slow answer, the time until which the next answer may still be on its way.
+    next_answer_by: Option<Instant>,
+    updated: Instant,
+}
+
+impl Lookups {
+    /// Creates an empty record of lookups.
+    #[must_use]
+    pub fn new(dial_timeout: Duration) -> Self {
+        Self { dial_timeout, records: Mutex::default() }
+    }
+
+    /// Resolves a host for one connection attempt.
+    ///
+    /// # Errors
+    /// Fails if the resolver fails. If that takes longer than `dial_timeout`, the error counts as a timeout.
+    pub async fn resolve(&self, endpoint: &Endpoint) -> Result<Vec<SocketAddr>, ConnectError> {
+        let host = &endpoint.host;
+        let began = Instant::now();
+        let mut lookup = pin!(timeout(LOOKUP_TIMEOUT.max(self.dial_timeout), self.hedged_lookup(endpoint)));
+        let result = loop {
+            match timeout(RECORD_INTERVAL, &mut lookup).await {
+                Ok(result) => break result.map_err(|_| Unanswered::error(std::slice::from_ref(host)))?,
+                Err(_) => self.note_pending(endpoint, began),
+            }
+        };
+        let took = began.elapsed();
+        if let Err(error) = &result
+            && took >= self.dial_timeout
+        {
+            return Err(Unanswered(format!("the DNS lookup of `{host}` failed after {took:.0?}: {error}")).into());
+        }
+        if let Some(record) = locked(&self.records).get_mut(&endpoint.authority()) {
+            record.unanswered_since = None;
+            record.next_answer_by = Some(Instant::now() + took + ANSWER_SPREAD);
+        }
+        result.map_err(|error| io::Error::other(format!("the DNS lookup of `{host}` failed: {error}")).into())
+    }
+
+    /// Starts another lookup after each `dial_timeout`, because a query may have been lost. Returns the first result.
+    async fn hedged_lookup(&self, endpoint: &Endpoint) -> io::Result<Vec<SocketAddr>> {
+        let mut lookups = FuturesUnordered::new();
+        loop {
+            lookups.push(resolve(&endpoint.host, endpoint.port));
+            if let Ok(Some(result)) = timeout(self.dial_timeout.max(RECORD_INTERVAL), lookups.next()).await {
+                return result;
+            }
+        }
+    }
+
+    fn note_pending(&self, endpoint: &Endpoint, began: Instant) {
+        let updated = Instant::now();
+        let mut records = locked(&self.records);
+        records.retain(|_, record| record.updated.elapsed() < RECORD_TTL);
+        let new = || Record { host: endpoint.host.clone(), unanswered_since: None, next_answer_by: None, updated };
+        let record = records.entry(endpoint.authority()).or_insert_with(new);
+        let overdue_at = record.unanswered_since.get_or_insert(began).checked_add(self.dial_timeout);
+        let has_become_overdue = overdue_at.is_some_and(|at| record.updated < at && at <= updated);
+        record.updated = updated;
+        drop(records);
+        // A watch or a campaign retries without returning an error, so only the log can show the cause.
+        if has_become_overdue {
+            tracing::warn!(target: "kvdb::notice", "the DNS has not answered for `{}` within {:?}", endpoint.host, self.dial_timeout);
+        }
+    }
+
+    /// Returns an error that names the unanswered hosts that satisfy `counts`, if there are at least `hosts` of them.
+    fn find(&self, hosts: usize, counts: impl Fn(&Record, Instant) -> bool) -> Option<ConnectError> {
+        let records = locked(&self.records);
+        let recent = records.values().filter(|record| record.updated.elapsed() < RECORD_TTL);
+        let found = recent.filter(|record| record.unanswered_since.is_some_and(|since| counts(record, since)));
+        let names: Vec<String> = found.map(|record| record.host.clone()).collect();
+        (names.len() >= hosts.max(1)).then(|| Unanswered::error(&names))
+    }
+
+    /// Returns whether a name is waiting for a slow answer.
+    pub fn is_waiting(&self) -> bool {
+        self.unanswered(1, Duration::ZERO).is_some()
+    }
+
+    /// Returns an error if at least `hosts` names have been unanswered for `time`.
+    pub fn unanswered(&self, hosts: usize, time: Duration) -> Option<ConnectError> {
+        self.find(hosts, |_, since| since.elapsed() >= time)
+    }
+
+    /// Waits until [`Lookups::unanswered`] returns an error.
+    pub async fn until_unanswered(&self, hosts: usize, time: Duration) -> ConnectError {
+        poll(|| self.unanswered(hosts, time)).await
+    }
+
+    /// Waits until the remaining `hosts` of an attempt are all stuck in their lookups, after another host has failed.
+    pub async fn until_stuck(&self, hosts: usize) {
+        sleep(ANSWER_SPREAD.min(self.dial_timeout)).await;
+        self.until_unanswered(hosts, self.dial_timeout).await;
+    }
+
+    /// Returns an error if the current call's deadline has passed while at least `hosts` names were unanswered.
+    ///
+    /// A name that has just been answered doesn't count. The call is then retrying after another error, such as a refused
+    /// connection, which is the one to report.
+    pub fn late(&self, hosts: usize) -> Option<ConnectError> {
+        Self::deadline().filter(|deadline| *deadline <= Instant::now())?;
+        self.find(hosts, |record, _| record.next_answer_by < Some(Instant::now()))
+    }
+
+    /// Waits until [`Lookups::late`] returns an error. If a call waited for its whole timeout instead, its error would blame
+    /// the store, and an unsent write would be ambiguous.
+    pub async fn until_late(&self, hosts: usize) -> ConnectError {
+        let Some(deadline) = Self::deadline() else { return std::future::pending().await };
+        if Instant::now() < deadline {
+            sleep_until(deadline).await;
+        }
+        poll(|| self.late(hosts)).await
+    }
+
+    /// Runs `connecting`, which must not send a write.
+    ///
+    /// # Errors
+    /// Fails if `connecting` fails, or if a lookup is [late](Lookups::late).
+    pub async fn unless_late<T, E: From<ConnectError>>(
+        &self,
+        connecting: impl Future<Output = Result<T, E>>,
+    ) -> Result<T, E> {
+        tokio::select! {
+            biased;
+            result = connecting => result,
+            error = self.until_late(1) => Err(error.into()),
+        }
+    }
+
+    /// Like [`Lookups::unless_late`], for a call outside the engine. Its deadline is given by the `timeout` option.
+    ///
+    /// # Errors
+    /// Also fails if that option is invalid.
+    pub async fn within_timeout<T>(&self, options: &Options, call: impl Future<Output = Result<T>>) -> Result<T> {
+        let deadline = Instant::now().checked_add(crate::timeout(options, DEFAULT_TIMEOUT)?);
+        Self::with_deadline(deadline, self.unless_late(call)).await
+    }
+
+    /// Returns the time until which the current call may wait for the DNS.
+    #[must_use]
+    pub fn deadline() -> Option<Instant> {
+        DEADLINE.try_with(|deadline| *deadline).unwrap_or_else(|_| Gate::queue_deadline())
+    }
+
+    /// Sets [`Lookups::deadline`] for work that runs outside its caller's task.
+    pub fn with_deadline<F: Future>(deadline: Option<Instant>, work: F) -> impl Future<Output = F::Output> {
+        DEADLINE.scope(deadline, work)
+    }
+}
+
+async fn poll<T>(check: impl Fn() -> Option<T>) -> T {
+    loop {
+        match check() {
+            Some(found) => return found,
+            None => sleep(POLL_INTERVAL).await,
+        }
+    }
+}
+
+/// The cause of a [`ConnectError::Io`] that stands for a DNS timeout.
+#[derive(Debug)]
+pub(crate) struct Unanswered(String);
+
+impl Unanswered {
+    fn error(hosts: &[String]) -> ConnectError {
+        Self(format!("the DNS has not answered for `{}`: check the name servers", hosts.join("`, `"))).into()
+    }
+}
+
+impl fmt::Display for Unanswered {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for Unanswered {}
+
+impl From<Unanswered> for ConnectError {
+    fn from(cause: Unanswered) -> Self {
+        Self::Io(io::Error::new(io::ErrorKind::TimedOut, cause))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kvdb_core::{Error, ErrorKind, Retry};
+
+    use super::*;
+    use crate::resolver::tests::silence_localhost;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    /// Resolves `localhost` for a call with this much time left, while the DNS answers after `delay`.
+    async fn call(lookups: &Lookups, left: Duration, delay: Duration) -> Result<Vec<SocketAddr>> {
+        let endpoint = Endpoint { host: "localhost".to_owned(), port: 1, tls: false };
+        let silence = silence_localhost();
+        tokio::spawn(async move {
+            sleep(delay).await;
+            drop(silence);
+        });
+        let resolving = lookups.unless_late(lookups.resolve(&endpoint));
+        Lookups::with_deadline(Some(Instant::now() + left), resolving).await.map_err(Error::from)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_lookup_outlasts_the_dial_timeout_and_holds_a_paused_clock() {
+        let lookups = Lookups::new(2 * SECOND);
+        let began = Instant::now();
+        call(&lookups, 9 * SECOND, 5 * SECOND).await.unwrap();
+        assert_eq!(began.elapsed(), 5 * SECOND);
+        assert!(!lookups.is_waiting());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_silent_name_is_reported_at_the_deadline_and_later_forgotten() {
+        let lookups = Lookups::new(2 * SECOND);
+        let began = Instant::now();
+        for left in [9 * SECOND, Duration::ZERO] {
+            let error = call(&lookups, left, 99 * SECOND).await.unwrap_err();
+            assert_eq!((error.kind(), error.retry()), (&ErrorKind::Timeout, Retry::Safe));
+            assert!(error.message().contains("the DNS has not answered for `localhost`"), "{error}");
+            assert_eq!(began.elapsed(), 9 * SECOND);
+        }
+        sleep(RECORD_TTL).await;
+        assert!(!lookups.is_waiting());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_name_that_keeps_getting_answers_is_not_blamed() {
+        let lookups = Lookups::new(2 * SECOND);
+        call(&lookups, 9 * SECOND, SECOND).await.unwrap();
+        call(&lookups, SECOND / 2, SECOND).await.unwrap();
+    }
+}
