@@ -97,7 +97,7 @@ impl Client {
     /// Same as [`Client::connect`].
     pub(crate) async fn among(&self, endpoints: &[String]) -> Result<etcd_client::Client> {
         let endpoints = self.access.endpoints(endpoints)?;
-        self.access.client(&Router::new(endpoints, Arc::clone(&self.access.connection))).await
+        self.access.client(&Router::new(endpoints, Arc::clone(&self.access.connection)).for_one_call()).await
     }
 
     /// Returns the [`Failover`], which retries calls that are stuck on an unhealthy member.
@@ -184,7 +184,10 @@ impl Access {
             let failed = match timeout_at(deadline, client).await {
                 Ok(Ok(client)) => return Ok(client),
                 Ok(Err(source)) => error(Call::Read, source),
-                Err(_) => return Err(last.unwrap_or_else(|| unanswered(self.timeout))),
+                Err(_) => {
+                    let cause = last.or_else(|| router.unanswered_name().map(Error::from));
+                    return Err(cause.unwrap_or_else(|| unanswered(self.timeout)));
+                }
             };
             if failed.retry() != Retry::Safe || timeout_at(deadline, backoff.pause()).await.is_err() {
                 return Err(failed);

@@ -48,13 +48,14 @@ pub(crate) struct Opened {
 /// # Cancel safety
 /// This function is cancel safe.
 pub(crate) async fn connect(
+    addresses: Vec<SocketAddr>,
     endpoint: &Endpoint,
     options: &ConnectionOptions,
     calls: Calls,
     received: Arc<AtomicBool>,
 ) -> Result<Opened, ConnectError> {
     let greet = |tcp| greet(tcp, endpoint, options, calls.clone(), Arc::clone(&received));
-    within(options.connector.timeout, options.connector.reach(endpoint, greet)).await
+    within(options.connector.timeout, options.connector.reach_at(addresses, greet)).await
 }
 
 /// Like [`connect`], but for one specific address of the endpoint.
@@ -185,7 +186,14 @@ impl Unreached {
 impl fmt::Display for Unreached {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let attempts = Vec::from_iter(self.attempts.iter().map(|(endpoint, error)| format!("{endpoint}: {error}")));
-        if attempts.is_empty() { f.write_str("there is no endpoint") } else { f.write_str(&attempts.join("; ")) }
+        if attempts.is_empty() {
+            return f.write_str("there is no endpoint");
+        }
+        f.write_str(&attempts.join("; "))?;
+        if self.errors().any(|error| matches!(error, ConnectError::Timeout(_))) {
+            f.write_str("; if connecting is only slow, raise `dial_timeout`")?;
+        }
+        Ok(())
     }
 }
 

@@ -152,13 +152,21 @@ impl Search {
         let trials: FuturesUnordered<_> =
             TRIALS.into_iter().enumerate().map(|(number, delay)| self.trial(number, delay)).collect();
         let mut successes = trials.filter_map(future::ready);
+        let time_limit = async {
+            sleep(SEARCH).await;
+            // If no endpoint has been resolved yet, a new search would only restart the lookups.
+            while self.members.load().servers().iter().all(|member| member.lookups.is_waiting()) {
+                sleep(SEARCH).await;
+            }
+        };
         tokio::select! {
             biased;
             () = recovers => {}
-            success = timeout(SEARCH, successes.next()) => if success == Ok(Some(())) {
+            success = successes.next() => if success.is_some() {
                 tracing::debug!(address = %self.doubted.address, "a member of etcd does not serve; calls go elsewhere");
                 found.notify_waiters();
             },
+            () = time_limit => {}
         }
     }
 

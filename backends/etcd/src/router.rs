@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use etcd_client::Channel;
@@ -19,9 +20,9 @@ use http::uri::{Authority, Scheme};
 use http::{HeaderValue, Request, Response, Uri};
 use hyper::client::conn::TrySendError;
 use hyper::client::conn::http2::SendRequest;
-use kvdb_net::{ConnectError, Endpoint, Health, Pool, Server, State, locked};
+use kvdb_net::{ConnectError, Endpoint, Health, Lookups, Pool, Server, State, locked};
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 use tonic::body::Body;
 use tonic::{Code, Status};
 use tower::util::{BoxCloneSyncService, service_fn};
@@ -62,6 +63,9 @@ const RESENDS: usize = 8;
 /// up the limit, every other call would block until a watch ended.
 const WATCHES: usize = 64;
 
+/// How long a member's lookup may delay the next member, once another lookup has taken longer than `dial_timeout`.
+const LOOKUP_HEAD_START: Duration = Duration::from_millis(250);
+
 /// An open connection. Each call uses a clone of the sender.
 #[derive(Debug)]
 pub(crate) struct Connection {
@@ -98,6 +102,7 @@ pub(crate) struct Member {
     authority: Option<Authority>,
     connection: ArcSwapOption<Connection>,
     attempt: Mutex<Option<Attempt>>,
+    pub(crate) lookups: Lookups,
     health: Health,
 }
 
@@ -115,7 +120,7 @@ impl Server for Member {
 }
 
 impl Member {
-    fn new(endpoint: Endpoint) -> Arc<Self> {
+    fn new(endpoint: Endpoint, options: &ConnectionOptions) -> Arc<Self> {
         let uri = endpoint.to_string().parse::<Uri>().unwrap_or_default().into_parts();
         Arc::new(Self {
             endpoint,
@@ -123,6 +128,7 @@ impl Member {
             authority: uri.authority,
             connection: ArcSwapOption::empty(),
             attempt: Mutex::default(),
+            lookups: Lookups::new(options.connector.timeout),
             health: Health::default(),
         })
     }
@@ -133,12 +139,15 @@ impl Member {
 
     /// Returns an open connection other than `full`. If there is none, starts a connection attempt or joins the one in progress.
     ///
+    /// Fails early if the attempt is waiting for the DNS after `patience`. A later call can still use its connection.
+    ///
     /// # Cancel safety
     /// The attempt continues for other callers until its time limit.
     async fn connect(
         self: &Arc<Self>,
         options: &Arc<ConnectionOptions>,
         full: Option<&Arc<Connection>>,
+        patience: Duration,
     ) -> Result<Arc<Connection>, Arc<ConnectError>> {
         let attempt = {
             let mut slot = locked(&self.attempt);
@@ -151,7 +160,12 @@ impl Member {
                 _ => slot.insert(self.attempt(options)).clone(),
             }
         };
-        attempt.await
+        let unanswered = sleep(patience).then(|()| self.lookups.until_unanswered(1, Duration::ZERO));
+        tokio::select! {
+            biased;
+            connected = self.lookups.unless_late(attempt) => connected,
+            error = unanswered => Err(Arc::new(error)),
+        }
     }
 
     fn attempt(self: &Arc<Self>, options: &Arc<ConnectionOptions>) -> Attempt {
@@ -178,10 +192,11 @@ impl Member {
         self: &Arc<Self>,
         options: &Arc<ConnectionOptions>,
     ) -> Result<Arc<Connection>, ConnectError> {
+        let addresses = self.lookups.resolve(&self.endpoint).await?;
         let calls = Arc::default();
         let received = Arc::default();
         let Opened { sender, driver, address } =
-            connect(&self.endpoint, options, Arc::downgrade(&calls), Arc::clone(&received)).await?;
+            connect(addresses, &self.endpoint, options, Arc::downgrade(&calls), Arc::clone(&received)).await?;
         let patience = Patience::default();
         let budget = Semaphore::new(IN_FLIGHT);
         let connection = Arc::new(Connection { sender, address, patience, watches: Arc::default(), calls, budget });
@@ -300,18 +315,34 @@ pub(crate) struct Router {
     members: Arc<ArcSwap<Pool<Member>>>,
     options: Arc<ConnectionOptions>,
     pub(crate) failover: Arc<Failover>,
+    /// How long a call waits for lookups before it fails. Its retry then also dials the members that have failed.
+    lookup_patience: Duration,
 }
 
 impl Router {
     /// Creates a router that starts with a random member. It does not connect until the first call.
     pub(crate) fn new(endpoints: Vec<Endpoint>, options: Arc<ConnectionOptions>) -> Self {
-        let members: Vec<_> = endpoints.into_iter().map(Member::new).collect();
+        let members: Vec<_> = endpoints.into_iter().map(|endpoint| Member::new(endpoint, &options)).collect();
         let first = rand::random_range(0..members.len().max(1));
-        Self { members: Arc::new(ArcSwap::from_pointee(Pool::new(members, first))), options, failover: Arc::default() }
+        Self {
+            members: Arc::new(ArcSwap::from_pointee(Pool::new(members, first))),
+            lookup_patience: options.connector.timeout,
+            options,
+            failover: Arc::default(),
+        }
+    }
+
+    /// Makes calls wait until their lookups end, because a retry would use a new router and start them again.
+    pub(crate) fn for_one_call(self) -> Self {
+        Self { lookup_patience: Duration::MAX, ..self }
     }
 
     pub(crate) fn endpoints(&self) -> Vec<String> {
         self.members.load().servers().iter().map(|member| member.endpoint.to_string()).collect()
+    }
+
+    pub(crate) fn unanswered_name(&self) -> Option<ConnectError> {
+        self.members.load().servers().iter().find_map(|member| member.lookups.unanswered(1, Duration::ZERO))
     }
 
     /// Sends later calls to these endpoints. Open calls continue on their member.
@@ -321,7 +352,7 @@ impl Router {
                 |endpoint: &Endpoint| pool.servers().iter().find(|member| member.endpoint == *endpoint).cloned();
             let members: Vec<_> = endpoints
                 .iter()
-                .map(|endpoint| known(endpoint).unwrap_or_else(|| Member::new(endpoint.clone())))
+                .map(|endpoint| known(endpoint).unwrap_or_else(|| Member::new(endpoint.clone(), &self.options)))
                 .collect();
             let kept =
                 members.iter().position(|member| pool.current().is_some_and(|present| Arc::ptr_eq(present, member)));
@@ -355,7 +386,9 @@ impl Router {
             // connecting fails, the watch uses this one too.
             if is_watch
                 && connection.is_full()
-                && Box::pin(member.connect(&self.options, Some(&connection))).await.is_ok()
+                && Box::pin(member.connect(&self.options, Some(&connection), self.options.connector.timeout))
+                    .await
+                    .is_ok()
             {
                 continue;
             }
@@ -412,16 +445,34 @@ impl Router {
     /// Returns the first member that can be reached.
     async fn reach(&self) -> Result<(Arc<Member>, Arc<Connection>), Unreached> {
         let pool = self.members.load_full();
-        let (ejected, healthy): (Vec<_>, Vec<_>) =
+        let began = Instant::now();
+        let dial_timeout = self.options.connector.timeout;
+        let is_overdue = |member: &Arc<Member>| member.lookups.unanswered(1, dial_timeout).is_some();
+        let (mut ejected, healthy): (Vec<_>, Vec<_>) =
             pool.candidates().into_iter().partition(|candidate| candidate.ejected);
         let mut failed = Unreached::default();
-        for candidate in &healthy {
-            match candidate.server.connect(&self.options, None).await {
+        for candidate in healthy {
+            let member = candidate.server;
+            let head_start = if pool.servers().iter().any(is_overdue) { LOOKUP_HEAD_START } else { dial_timeout };
+            let attempt = tokio::select! {
+                biased;
+                attempt = member.connect(&self.options, None, Duration::MAX) => attempt,
+                // The attempt continues, and is awaited below together with those of the ejected members.
+                _ = member.lookups.until_unanswered(1, head_start) => {
+                    ejected.push(candidate);
+                    continue;
+                }
+            };
+            match attempt {
                 Ok(connection) => {
                     candidate.choose();
                     return Ok((Arc::clone(candidate.server), connection));
                 }
                 Err(error) => failed.add(&candidate.server.endpoint, error),
+            }
+            // The call has no time left for another slow lookup.
+            if member.lookups.late(1).is_some() && !is_overdue(member) {
+                return Err(failed);
             }
         }
         // No member is healthy: take one that is connected, or else the first that accepts a connection.
@@ -430,9 +481,10 @@ impl Router {
             candidate.choose();
             return Ok((Arc::clone(candidate.server), connection));
         }
+        let patience = self.lookup_patience.saturating_sub(began.elapsed());
         let mut attempts: FuturesUnordered<_> = ejected
             .iter()
-            .map(|candidate| async move { (candidate, candidate.server.connect(&self.options, None).await) })
+            .map(|candidate| async move { (candidate, candidate.server.connect(&self.options, None, patience).await) })
             .collect();
         while let Some((candidate, attempt)) = attempts.next().await {
             match attempt {

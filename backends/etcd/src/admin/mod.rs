@@ -83,9 +83,15 @@ pub(crate) async fn version(endpoint: String, options: Options) -> Result<String
     let config = EtcdConfig::read(&options)?;
     let endpoints: Vec<String> = Some(endpoint).filter(|endpoint| !endpoint.is_empty()).into_iter().collect();
     let client = Client::connect(&endpoints, &config).await?;
-    let status = async { client.maintenance().status().await.map_err(read) };
+    let status = async { client.among(&endpoints).await?.maintenance_client().status().await.map_err(read) };
+    let status = with_lookups_within(config.timeout, status);
     let status = timeout(config.timeout, status).await.map_err(|_| unanswered(config.timeout))??;
     Ok(status.version().to_owned())
+}
+
+/// Makes `call` report an unanswered name shortly before `limit`, at which its caller gives up.
+fn with_lookups_within<F: Future>(limit: Duration, call: F) -> impl Future<Output = F::Output> {
+    kvdb_net::Lookups::with_deadline(tokio::time::Instant::now().checked_add(limit - limit / 10), call)
 }
 
 fn error(call: Call, source: etcd_client::Error) -> Error {

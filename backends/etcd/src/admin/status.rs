@@ -11,7 +11,7 @@ use kvdb_core::{Error, ErrorKind, MemberInfo, Result, Retry, Revision};
 use kvdb_net::Call;
 use tokio::time::Instant;
 
-use super::{error, is_refusal};
+use super::{error, is_refusal, with_lookups_within};
 use crate::client::Client;
 
 /// The reply of a member, and how long it took.
@@ -30,6 +30,10 @@ struct Replies {
 /// Queries the endpoints, and the members that they list, for at most `within`. A member that has not replied by then
 /// counts as unhealthy. This works without a quorum.
 pub(crate) async fn list(client: &Client, within: Duration) -> Result<BTreeMap<u64, MemberInfo>> {
+    with_lookups_within(within, ask_all(client, within)).await
+}
+
+async fn ask_all(client: &Client, within: Duration) -> Result<BTreeMap<u64, MemberInfo>> {
     let mut over = pin!(tokio::time::sleep(within));
     let mut asked = HashSet::new();
     let mut open = FuturesUnordered::new();

@@ -103,7 +103,7 @@ fn no_endpoint(unreached: &Unreached) -> Failure {
     match problems.and_then(|problems| problems.into_iter().next()) {
         Some((kind, advice)) => Failure::new(kind, Effect::Refused, format!("{unreached} ({advice})")),
         None => {
-            let silent = unreached.errors().all(|error| matches!(error, ConnectError::Timeout(_)));
+            let silent = unreached.errors().all(ConnectError::is_timeout);
             let kind = if silent { ErrorKind::Timeout } else { ErrorKind::Unavailable };
             Failure::new(kind, Effect::NotDone, format!("no endpoint can be reached: {unreached}"))
         }
