@@ -60,7 +60,8 @@ async fn connect(endpoints: Vec<String>, options: Options) -> Result<Arc<dyn Bac
 async fn version(endpoint: String, options: Options) -> Result<String> {
     let endpoints: Vec<String> = Some(endpoint).filter(|endpoint| !endpoint.is_empty()).into_iter().collect();
     let (config, extras) = Extras::read(&options)?;
-    Client::new(&endpoints, &config, extras)?.version().await
+    let client = Client::new(&endpoints, &config, extras)?;
+    client.lookups.within_timeout(&options, client.version()).await
 }
 
 /// A handle of a store in PostgreSQL.

@@ -13,7 +13,7 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use kvdb_core::backend::Gate;
 use kvdb_core::{Error, ErrorKind, Operation, Result, Retry};
-use kvdb_net::{Attempts, Call as Kind, Health, Pool, Server, State, locked, within};
+use kvdb_net::{Attempts, Call as Kind, Health, Lookups, Pool, Server, State, locked};
 
 use crate::address::Address;
 use crate::call::{Call, ReplyRow, number};
@@ -23,7 +23,7 @@ use crate::link::Link;
 use crate::login::Login;
 use crate::session::{self, Sessions};
 use crate::signal::Signal;
-use crate::socket::{self, Route};
+use crate::socket::{self, Route, within_dial};
 use crate::store::{self, Store};
 use crate::subscription::Subscription;
 use crate::upkeep;
@@ -52,6 +52,7 @@ pub(crate) struct Client {
     links: Mutex<Vec<Arc<Link>>>,
     /// Attempts to open a connection.
     attempts: Attempts,
+    pub(crate) lookups: Lookups,
     pub(crate) signal: Arc<Signal>,
     /// Whether another client had watches at the last write.
     pub(crate) watched: AtomicBool,
@@ -94,6 +95,7 @@ impl Client {
             hosts: Pool::new(hosts.collect(), 0),
             links: Mutex::default(),
             attempts: Attempts::default(),
+            lookups: Lookups::new(config.dial_timeout),
             signal,
             watched: AtomicBool::new(false),
             gate: Gate::default(),
@@ -257,7 +259,12 @@ impl Client {
     /// Opens a connection, or reuses one that another call has just opened.
     async fn open(self: &Arc<Self>) -> Result<Arc<Link>> {
         let opened = || locked(&self.links).iter().find(|link| link.takes_calls()).cloned();
-        self.attempts.make(opened, Arc::clone(self).add()).await
+        // Boxed, because it is large and seldom needed.
+        Box::pin(self.lookups.unless_late(self.attempts.make(opened, Arc::clone(self).add()))).await
+    }
+
+    pub(crate) fn is_connected(&self) -> bool {
+        locked(&self.links).iter().any(|link| link.takes_calls())
     }
 
     /// Opens a connection to the first server that takes writes.
@@ -272,7 +279,7 @@ impl Client {
             if link.promptly(async { Ok(session::check_progress(&link).await.is_ok()) }).await? {
                 link.takes_writes.store(true, Relaxed);
                 // Keys whose leases expired while no client was connected are deleted before the first read.
-                within(self.config.dial_timeout, upkeep::expire(&link)).await?;
+                within_dial(self.config.dial_timeout, upkeep::expire(&link)).await?;
             }
         }
         {
@@ -288,14 +295,42 @@ impl Client {
         Ok(link)
     }
 
+    /// Dials the hosts. While one of them waits for the DNS, another may be promoted, so further rounds start concurrently.
     async fn connect(&self) -> Result<Link> {
+        let dial_timeout = self.config.dial_timeout;
+        let has_choice = self.hosts.servers().len() > 1;
+        let mut rounds = FuturesUnordered::new();
+        loop {
+            rounds.push(self.dial_hosts());
+            let is_due = async {
+                tokio::time::sleep(dial_timeout.max(NEXT_HOST)).await;
+                self.lookups.until_unanswered(1, dial_timeout).await
+            };
+            tokio::select! {
+                biased;
+                Some(result) = rounds.next() => return result,
+                _ = is_due, if has_choice => self.gate.check()?,
+            }
+        }
+    }
+
+    async fn dial_hosts(&self) -> Result<Link> {
         let mut failed: Option<Error> = None;
         let (mut candidates, mut dials) = (self.hosts.candidates().into_iter(), FuturesUnordered::new());
         loop {
             if let Some(candidate) = candidates.next() {
                 dials.push(async move { (self.connect_to(candidate.server).await, candidate) });
             }
-            let Ok(dialled) = tokio::time::timeout(NEXT_HOST, dials.next()).await else { continue };
+            let has_untried = candidates.len() > 0;
+            let is_rejected = failed.as_ref().is_some_and(|failed| failed.retry() == Retry::Never);
+            let stuck = self.lookups.until_stuck(dials.len());
+            let dialled = tokio::select! {
+                biased;
+                dialled = dials.next() => dialled,
+                () = tokio::time::sleep(NEXT_HOST), if has_untried => continue,
+                // A name without an answer must not hide a permanent error.
+                () = stuck, if is_rejected && !has_untried => break,
+            };
             let Some((connected, candidate)) = dialled else { break };
             let host = candidate.server;
             match connected {
@@ -327,7 +362,7 @@ impl Client {
             locked(&tried).push(route.peer());
             self.begin_session(host, route)
         };
-        let link = socket::reach(&host.address, self.config.dial_timeout, begin).await?;
+        let link = socket::reach(&host.address, &self.lookups, self.config.dial_timeout, begin).await?;
         // If an address was tried before the one that succeeded, its server may have been replaced, so stop using its
         // connections. Keep the connections to other addresses, which may all lead to one server and resolve in a changing
         // order.
@@ -373,7 +408,7 @@ impl Client {
                 link.client.query_typed("SELECT current_setting('server_version')", &[]).await.map_err(failed)?;
             rows.first().ok_or_else(unexpected)?.try_get(0).map_err(failed)
         };
-        socket::reach(&host.address, self.config.dial_timeout, ask).await
+        socket::reach(&host.address, &self.lookups, self.config.dial_timeout, ask).await
     }
 
     /// Closes connections that are dead, and those that are no longer needed.

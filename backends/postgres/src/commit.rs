@@ -2,7 +2,7 @@
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use futures_util::future::{Either, maybe_done, select};
 use futures_util::poll;
@@ -30,15 +30,21 @@ struct Job {
     bytes: usize,
     notification: Notification,
     done: oneshot::Sender<Result<Vec<ReplyRow>>>,
+    /// Set by the sender before it sends, or by the caller when it cancels. The side that sets it first wins.
+    taken: Arc<AtomicBool>,
 }
 
 #[derive(Debug)]
-pub(crate) struct Writer(Grouped<Job>);
+pub(crate) struct Writer {
+    client: Arc<Client>,
+    groups: Grouped<Job>,
+}
 
 impl Writer {
     pub(crate) fn start(client: &Arc<Client>) -> Self {
-        let client = Arc::clone(client);
-        Self(Grouped::start(GROUPING, move |jobs| send(Arc::clone(&client), jobs)))
+        let sender = Arc::clone(client);
+        let groups = Grouped::start(GROUPING, move |jobs| send(Arc::clone(&sender), jobs));
+        Self { client: Arc::clone(client), groups }
     }
 
     /// Queues a write, and waits until its result is on disk.
@@ -47,8 +53,17 @@ impl Writer {
     /// Dropping the future does not cancel a write that has been sent.
     pub(crate) async fn write(&self, call: Call, bytes: usize, notification: Notification) -> Result<Vec<ReplyRow>> {
         let (done, reply) = oneshot::channel();
-        self.0.add(Job { call, bytes, notification, done }, bytes)?;
-        reply.await.map_err(|_| Gate::closed_error())?
+        let taken = Arc::new(AtomicBool::new(false));
+        self.groups.add(Job { call, bytes, notification, done, taken: Arc::clone(&taken) }, bytes)?;
+        let cancelled = async {
+            let error = self.client.lookups.until_late(1).await;
+            (!self.client.is_connected() && !taken.swap(true, Relaxed)).then_some(error)
+        };
+        tokio::select! {
+            biased;
+            reply = reply => reply.map_err(|_| Gate::closed_error())?,
+            Some(error) = cancelled => Err(error.into()),
+        }
     }
 }
 
@@ -70,6 +85,11 @@ async fn send(client: Arc<Client>, mut jobs: Vec<Job>) {
             return;
         }
     };
+    // More callers may have given up while the connection was being opened.
+    jobs.retain(|job| !job.done.is_closed() && !job.taken.swap(true, Relaxed));
+    if jobs.is_empty() {
+        return;
+    }
     let is_small = jobs.iter().map(|job| job.bytes).sum::<usize>() <= SMALL;
     let exchange = Box::pin(exchange(Arc::clone(&client), Arc::clone(&link), jobs));
     if let Either::Right(((), exchange)) = select(exchange, pin!(client.loses(&link))).await {

@@ -6,7 +6,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use kvdb_core::{Error, ErrorKind, Result, Retry};
-use kvdb_net::{ConnectError, Connection, Connector, Endpoint, SharedError, invalid, locked, within};
+use kvdb_net::{ConnectError, Connection, Connector, Endpoint, Lookups, SharedError, invalid, locked, within_option};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 
@@ -103,17 +103,23 @@ impl Route {
     }
 }
 
-/// Runs `greet` on the host's IP addresses, and returns the first success.
+/// Runs a step of a connection attempt within `dial_timeout`.
+pub(crate) async fn within_dial<T>(dial_timeout: Duration, step: impl Future<Output = Result<T>>) -> Result<T> {
+    within_option("`dial_timeout` or `connect_timeout`", dial_timeout, step).await
+}
+
+/// Runs `greet` on the host's IP addresses, and returns the first success. `timeout` starts after the lookup.
 ///
 /// # Errors
 /// If all addresses fail, prefers a permanent error, such as a missing store, to a replica's rejection.
 pub(crate) async fn reach<T, F: Future<Output = Result<T>>>(
     address: &Address,
+    lookups: &Lookups,
     timeout: Duration,
     greet: impl Fn(Route) -> F,
 ) -> Result<T> {
     if let Some(path) = address.socket() {
-        return within(timeout, greet(Route::Unix(path))).await;
+        return within_dial(timeout, greet(Route::Unix(path))).await;
     }
     let lasting = &Mutex::new(None);
     let greet = &greet;
@@ -126,7 +132,8 @@ pub(crate) async fn reach<T, F: Future<Output = Result<T>>>(
     };
     let endpoint = Endpoint { host: address.target(), port: address.port, tls: false };
     let connector = Connector { tls: None, server_name: None, timeout };
-    let reached = within(timeout, connector.reach(&endpoint, greet)).await;
+    let addresses = lookups.resolve(&endpoint).await?;
+    let reached = within_dial(timeout, connector.reach_at(addresses, greet)).await;
     reached.map_err(|error| locked(lasting).as_ref().map_or(error, SharedError::error))
 }
 

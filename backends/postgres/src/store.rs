@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use kvdb_core::Result;
 use kvdb_core::backend::Gate;
-use kvdb_net::{Attempts, Call as Kind, within};
+use kvdb_net::{Attempts, Call as Kind};
 use tokio::time::{Instant, sleep};
 
 use crate::call::Call;
@@ -14,6 +14,7 @@ use crate::client::Client;
 use crate::error::error;
 use crate::link::Link;
 use crate::schema::{self, Found, NOTICE};
+use crate::socket::within_dial;
 use crate::{subscription, upkeep};
 
 /// The longest a handle waits for a restore before it recreates a vanished store. This is half the default `timeout`, so that
@@ -50,7 +51,7 @@ pub(crate) async fn open(client: &Client, link: &mut Link) -> Result<()> {
 /// Waits for a restore of a store that has vanished, and creates an empty store if none appears.
 pub(crate) async fn replace(client: &Client, link: &Link) -> Result<()> {
     let found = wait_for_restore(client, link).await?;
-    within(client.config.dial_timeout, adopt(client, link, found)).await
+    within_dial(client.config.dial_timeout, adopt(client, link, found)).await
 }
 
 /// Returns whether a new connection may create or migrate the store.
@@ -78,11 +79,11 @@ async fn wait_for_restore(client: &Client, link: &Link) -> Result<Found> {
     let wait = client.extras.timeout.map_or(RESTORE_WAIT, |timeout| RESTORE_WAIT.min(timeout / 2));
     let end = Instant::now() + wait;
     loop {
-        let found = within(client.config.dial_timeout, schema::inspect_any(link)).await?;
+        let found = within_dial(client.config.dial_timeout, schema::inspect_any(link)).await?;
         let left = end.saturating_duration_since(Instant::now());
         if found.level > 0 || left.is_zero() {
             if found.has_others() {
-                let restore = within(client.config.dial_timeout, schema::begun_restore(link)).await?;
+                let restore = within_dial(client.config.dial_timeout, schema::begun_restore(link)).await?;
                 client.store.stalled_restore.store(restore.unwrap_or(0), Relaxed);
             }
             return found.unless_foreign(&link.schema);
@@ -167,7 +168,7 @@ pub(crate) async fn before_write(client: &Arc<Client>) -> Result<()> {
         return Ok(());
     }
     subscription::before_change(client).await?;
-    client.store.preparing.make(prepared, prepare(Arc::clone(client))).await
+    client.lookups.unless_late(client.store.preparing.make(prepared, prepare(Arc::clone(client)))).await
 }
 
 async fn prepare(client: Arc<Client>) -> Result<()> {
