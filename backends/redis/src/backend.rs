@@ -55,11 +55,12 @@ fn settings(endpoints: &[String], options: &Options) -> Result<Settings> {
             "`db`, the path of a URI, is the number of a database; for a domain, write `?domain=myapp`",
         ));
     }
-    Settings::new(
+    let settings = Settings::new(
         endpoints,
         own_options(options.clone()).backend_config()?,
         options.password_file().map(Path::to_owned),
-    )
+    )?;
+    Ok(Settings { timeout: kvdb_net::timeout(options, settings.timeout)?, ..settings })
 }
 
 fn connect(endpoints: &[String], options: &Options) -> Result<Arc<dyn Backend>> {
@@ -74,8 +75,10 @@ async fn version(endpoint: String, options: Options) -> Result<String> {
     let settings = settings(&Vec::from_iter(Some(endpoint).filter(|endpoint| !endpoint.is_empty())), &options)?;
     let address = settings.addresses.first().ok_or_else(unexpected)?;
     let connection = match settings.config.master_name {
-        Some(_) => Connection::to_sentinel(&settings, address).await?,
-        None => Connection::open(&settings, address, |_| Ok(())).await?,
+        Some(_) => {
+            settings.sentinel_lookups.within_timeout(&options, Connection::to_sentinel(&settings, address)).await?
+        }
+        None => settings.lookups.within_timeout(&options, Connection::open(&settings, address, |_| Ok(()))).await?,
     };
     Ok(connection.field("version").to_owned())
 }

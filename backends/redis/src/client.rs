@@ -10,7 +10,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use kvdb_core::backend::{Gate, Recovery};
 use kvdb_core::{Error, ErrorKind, Operation, Result, Retry, Revision};
-use kvdb_net::{Attempts, Call, locked, within};
+use kvdb_net::{Attempts, Call, locked};
 use redis::{Cmd, Value};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -231,13 +231,25 @@ impl Client {
         }
         let client = Arc::clone(self);
         let connect = async move { client.install(client.connect().await?) };
-        let mut linking = Box::pin(self.attempts.make(|| self.present(), connect));
+        let mut linking = Box::pin(async {
+            tokio::select! {
+                biased;
+                linked = self.settings.lookups.unless_late(self.attempts.make(|| self.present(), connect)) => linked,
+                Some(error) = async { Some(self.sentinels.as_ref()?.until_unresolved().await) } => Err(error),
+            }
+        });
         // If the likely cause is known, report it before the caller's timeout, which would make an unsent write ambiguous.
         let linked = match timeout_at(Gate::queue_deadline().unwrap_or_else(Instant::now), &mut linking).await {
             Ok(linked) => linked,
             Err(_) => {
                 let silence = Gate::queue_deadline().and(locked(&self.settings.silence).clone());
-                if let Some(message) = silence { Err(unconnected(message)) } else { linking.await }
+                match silence {
+                    Some(message) => {
+                        let unanswered = self.settings.lookups.unanswered(1, Duration::ZERO);
+                        Err(unanswered.map_or_else(|| unconnected(message), Error::from))
+                    }
+                    None => linking.await,
+                }
             }
         };
         linked.map_err(|error| match error.kind() {
@@ -287,7 +299,7 @@ impl Client {
             Some(sentinels) => Connection::to_announced(settings, &sentinels.primary().await?, is_primary).await?,
             None => self.search.primary(settings).await?,
         };
-        within(settings.connector.timeout, Link::open(settings, connection, seen, create)).await
+        settings.within_dial(Link::open(settings, connection, seen, create)).await
     }
 
     fn install(self: &Arc<Self>, link: Link) -> Result<Arc<Link>> {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use kvdb_core::options::duration;
 use kvdb_core::options::{boolean, warn_of_conflict};
 use kvdb_core::{Limits, Options, Result, Secret};
-use kvdb_net::{Connector, Credential, Endpoint, TlsOptions, invalid, parse_endpoints};
+use kvdb_net::{Connector, Credential, DEFAULT_TIMEOUT, Endpoint, Lookups, TlsOptions, invalid, parse_endpoints};
 use serde::Deserialize;
 
 /// The options of a store in Redis or Valkey.
@@ -185,6 +185,11 @@ pub(crate) struct Settings {
     pub(crate) config: RedisConfig,
     pub(crate) addresses: Vec<Address>,
     pub(crate) connector: Connector,
+    pub(crate) lookups: Lookups,
+    /// Kept apart from `lookups`, because a minority of the Sentinels delays nothing.
+    pub(crate) sentinel_lookups: Lookups,
+    /// The `timeout` option.
+    pub(crate) timeout: Duration,
     /// The likely cause to report if the current connection attempt times out.
     pub(crate) silence: Mutex<Option<String>>,
     pub(crate) password: Option<Credential>,
@@ -194,6 +199,11 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
+    /// Runs a step of a connection attempt within `dial_timeout`.
+    pub(crate) async fn within_dial<T>(&self, step: impl Future<Output = Result<T>>) -> Result<T> {
+        kvdb_net::within_option("`dial_timeout`", self.connector.timeout, step).await
+    }
+
     pub(crate) fn new(endpoints: &[String], mut config: RedisConfig, password_file: Option<PathBuf>) -> Result<Self> {
         let password = config.password.clone().filter(|password| !password.reveal().is_empty());
         if password.is_none() && config.username.as_deref().is_some_and(|name| !["", "default"].contains(&name)) {
@@ -263,6 +273,9 @@ impl Settings {
                 server_name: files.server_name()?,
                 timeout: config.dial_timeout,
             },
+            lookups: Lookups::new(config.dial_timeout),
+            sentinel_lookups: Lookups::new(config.dial_timeout),
+            timeout: DEFAULT_TIMEOUT,
             silence: Mutex::default(),
             password: password.map(|password| Credential::new(password, password_file)),
             sentinel_password,

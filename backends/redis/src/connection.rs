@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use kvdb_core::{Error, ErrorKind, Result, Secret};
-use kvdb_net::{Call, ConnectError, invalid, locked, tls_problem, within};
+use kvdb_net::{Call, ConnectError, invalid, locked, tls_problem};
 use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, Cmd, Pipeline, RedisConnectionInfo, ServerError, Value, cmd};
 use tokio::net::TcpStream;
@@ -57,8 +57,7 @@ impl Connection {
         let config = &settings.config;
         let connection = Self::connect(settings, address, false, accept).await?;
         if config.db != 0 {
-            let reply =
-                within(settings.connector.timeout, connection.send(cmd("SELECT").arg(config.db), Call::Read)).await?;
+            let reply = settings.within_dial(connection.send(cmd("SELECT").arg(config.db), Call::Read)).await?;
             if let Value::ServerError(error) = reply {
                 let details = error.details().unwrap_or_default();
                 let is_lasting = error.code() == "ERR"
@@ -81,7 +80,7 @@ impl Connection {
         accept: fn(&Self) -> Result<()>,
     ) -> Result<Self> {
         let context = format!("the primary is announced at {address}, which this host must be able to reach");
-        *locked(&settings.silence) = Some(context.clone());
+        *locked(&settings.silence) = Some(format!("{context}; if it is only slow, raise `dial_timeout`"));
         Self::open(settings, address, accept).await.map_err(|error| match error.kind() {
             ErrorKind::Unavailable => Error::new(ErrorKind::Unavailable, format!("{context}; {}", error.message())),
             _ => error,
@@ -111,6 +110,13 @@ impl Connection {
             accept(&connection).map(|()| connection)
         };
         let connector = &settings.connector;
+        let lookups = if is_sentinel { &settings.sentinel_lookups } else { &settings.lookups };
+        let addresses = match address {
+            Address::Tcp(endpoint) => {
+                lookups.resolve(endpoint).await.inspect_err(|_| *locked(&settings.silence) = None)?
+            }
+            Address::Unix(_) => Vec::new(),
+        };
         let connecting = async {
             match address {
                 Address::Tcp(endpoint) => {
@@ -121,7 +127,7 @@ impl Connection {
                         *locked(&settings.silence) = None;
                         greet(stream.map_err(no_tls)?, peer).await
                     };
-                    connector.reach(endpoint, secure).await
+                    connector.reach_at(addresses, secure).await
                 }
                 #[cfg(unix)]
                 Address::Unix(path) => {
@@ -132,7 +138,7 @@ impl Connection {
                 Address::Unix(_) => Err(ConnectError::Protocol("this system has no Unix sockets: name a host").into()),
             }
         };
-        let connected = within(connector.timeout, connecting).await;
+        let connected = settings.within_dial(connecting).await;
         let silence = locked(&settings.silence).take();
         connected.map_err(|error| match error.kind() {
             ErrorKind::Timeout => silence.map_or(error, unconnected),

@@ -113,8 +113,8 @@ pub(crate) fn no_tls(error: ConnectError) -> Error {
     .into()
 }
 
-pub(crate) const SILENT_HANDSHAKE: &str =
-    "the server does not reply to the TLS handshake: if it has no TLS, write redis:// instead of rediss://";
+pub(crate) const SILENT_HANDSHAKE: &str = "the server does not reply to the TLS handshake: if it is only slow, raise \
+    `dial_timeout`; if it has no TLS, write redis:// instead of rediss://";
 
 /// Returns the timeout of a call that was not sent.
 pub(crate) fn unconnected(message: String) -> Error {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use kvdb_core::{Error, ErrorKind, Result};
-use kvdb_net::{Call, invalid, locked, within};
+use kvdb_net::{Call, invalid, locked};
 use redis::{Value, cmd};
 use tokio::time::{Instant, timeout_at};
 
@@ -46,7 +46,14 @@ impl Search {
         addresses.extend(remembered.into_iter().filter(|node| !settings.addresses.contains(node)));
         let mut replies: FuturesUnordered<_> = addresses.iter().map(|address| self.ask(settings, address)).collect();
         let mut failure: Option<Error> = None;
-        while let Some(reply) = replies.next().await {
+        while !replies.is_empty() {
+            let stuck = settings.lookups.until_stuck(replies.len());
+            let reply = tokio::select! {
+                biased;
+                Some(reply) = replies.next() => reply,
+                // A name without an answer must not hide a permanent error, such as a wrong password.
+                () = stuck, if failure.as_ref().is_some_and(|error| !error.is_transient()) => break,
+            };
             match reply {
                 Ok(node) if is_node(&node) => return Ok(node),
                 Ok(first) => {
@@ -71,8 +78,7 @@ impl Search {
             |cause: &str| Error::new(ErrorKind::Unavailable, format!("the remembered node {address}: {cause}"));
         let connection =
             ask(settings, address).await.map_err(|error| if is_named { error } else { stranger(error.message()) })?;
-        let found =
-            if is_node(&connection) { within(settings.connector.timeout, nodes(&connection)).await.ok() } else { None };
+        let found = if is_node(&connection) { settings.within_dial(nodes(&connection)).await.ok() } else { None };
         let mut known = locked(&self.nodes);
         if !is_named && !found.iter().flatten().any(|node| known.iter().any(|other| other.id == node.id)) {
             return Err(stranger("it does not belong to the cluster any more"));
@@ -119,8 +125,7 @@ async fn ask(settings: &Settings, address: &Address) -> Result<Connection> {
     probe.arg(&settings.keys);
     let mut redirections = 0;
     while is_node(&connection)
-        && let Value::ServerError(error) =
-            within(settings.connector.timeout, connection.send(&probe, Call::Read)).await?
+        && let Value::ServerError(error) = settings.within_dial(connection.send(&probe, Call::Read)).await?
     {
         // The details are `SLOT HOST:PORT`.
         let target = error.details().and_then(|details| details.split_once(' ')?.1.rsplit_once(':'));

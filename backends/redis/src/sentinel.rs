@@ -14,7 +14,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use kvdb_core::{Error, ErrorKind, Result};
-use kvdb_net::{Attempts, invalid, locked, within};
+use kvdb_net::{Attempts, invalid, locked};
 use redis::Value;
 use tokio::time::{Instant, timeout_at};
 
@@ -80,12 +80,27 @@ impl Sentinels {
         match failure {
             Some(error) if named.is_empty() && !error.is_transient() => Err(error),
             failure => {
-                let cause = failure.map(|error| format!("; {}", error.message())).unwrap_or_default();
+                let mut cause = failure.map(|error| format!("; {}", error.message())).unwrap_or_default();
+                if let Some(error) = self.settings.sentinel_lookups.unanswered(1, Duration::ZERO) {
+                    cause += &format!("; {error}");
+                } else if cause.is_empty() && start.elapsed() >= self.settings.connector.timeout {
+                    cause += "; if they are only slow, raise `dial_timeout`";
+                }
                 let counts = format!("{} of {} replied", named.len(), self.all.len());
                 let message = format!("no majority of the Sentinels names one primary ({counts}){cause}");
                 Err(Error::new(ErrorKind::Unavailable, message))
             }
         }
+    }
+
+    /// Waits until the current call is out of time, while too many names are unresolved for a majority.
+    pub(crate) async fn until_unresolved(&self) -> Error {
+        let error = self.settings.sentinel_lookups.until_late(self.all.len().div_ceil(2)).await;
+        // A call that outlasts `dial_timeout` has failed to find a majority, as it does if the Sentinels are silent.
+        if self.settings.timeout > self.settings.connector.timeout {
+            return Error::new(ErrorKind::Unavailable, error.to_string());
+        }
+        error.into()
     }
 
     pub(crate) fn close(&self) {
@@ -111,7 +126,7 @@ impl Sentinels {
         }
         // Ask for the address last, so that it reflects every hello message that was counted.
         commands.cmd("SENTINEL").arg("GET-MASTER-ADDR-BY-NAME").arg(&self.name);
-        let mut replies = within(self.settings.connector.timeout, connection.ask_all(&commands)).await?;
+        let mut replies = self.settings.within_dial(connection.ask_all(&commands)).await?;
         let mut reply = Values::of(connection.checked(replies.pop().ok_or_else(unexpected)?)?)?;
         if let [quorum, peers] = replies.as_slice()
             && is_partitioned(quorum, peers)

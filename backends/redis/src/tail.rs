@@ -38,6 +38,16 @@ const LINGER: Duration = Duration::from_secs(10);
 /// How long a tick may take. After that the watches end, and the engine reports an outage.
 const TICK_LIMIT: Duration = Duration::from_secs(10);
 
+/// How often the log is read while there is no dedicated connection.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// How to wait for new entries. A blocking read would delay all other calls on a shared connection.
+#[derive(Clone, Copy, PartialEq)]
+enum Wait {
+    Block,
+    Poll,
+}
+
 /// The reply to a tick.
 pub(crate) struct Tick {
     pub(crate) revision: Revision,
@@ -169,10 +179,14 @@ impl Tail {
     async fn run(self: Arc<Self>, client: Arc<Client>, waiting: mpsc::UnboundedReceiver<BacklogRequest>) {
         let mut closed = client.gate.subscribe();
         let following = async {
-            let mut connection = Connection::open(&client.settings, &self.link.connection.address, is_primary).await?;
+            let mut connection = tokio::select! {
+                biased;
+                opened = Connection::open(&client.settings, &self.link.connection.address, is_primary) => opened?,
+                ended = self.poll_during_lookup(&client) => return ended,
+            };
             connection.is_asking = self.link.connection.is_asking;
             tokio::select! {
-                ended = self.read(&client, &connection) => ended,
+                ended = self.read(&client, &connection, Wait::Block) => ended,
                 ended = self.check(&client, &connection) => ended,
             }
         };
@@ -188,11 +202,24 @@ impl Tail {
         recent.wake(|_| true);
     }
 
-    async fn read(&self, client: &Client, connection: &Connection) -> Result<Infallible> {
+    /// Serves the watches through the link if the dedicated connection has to wait for the DNS.
+    async fn poll_during_lookup(&self, client: &Arc<Client>) -> Result<Infallible> {
+        client.settings.lookups.until_unanswered(1, POLL_INTERVAL).await;
+        tokio::select! {
+            ended = self.read(client, &self.link.connection, Wait::Poll) => ended,
+            ended = self.check(client, &self.link.connection) => ended,
+        }
+    }
+
+    async fn read(&self, client: &Client, connection: &Connection, wait: Wait) -> Result<Infallible> {
         loop {
             let mut command = cmd("XREAD");
-            // The timeout causes an occasional empty reply, which keeps proxies from closing the connection.
-            command.arg("COUNT").arg(ENTRIES).arg("BLOCK").arg(10_000).arg("STREAMS").arg(client.settings.log_key());
+            command.arg("COUNT").arg(ENTRIES);
+            if wait == Wait::Block {
+                // The timeout causes an occasional empty reply, which keeps proxies from closing the connection.
+                command.arg("BLOCK").arg(10_000);
+            }
+            command.arg("STREAMS").arg(client.settings.log_key());
             command.arg(locked(&self.recent).end.get());
             let mut streams = Values::of(connection.ask(&command).await?)?;
             if !streams.is_empty() {
@@ -201,6 +228,8 @@ impl Tail {
                 let entries = log::entries(stream.array()?)?;
                 entries.last().into_iter().for_each(|last| client.saw(&self.link, last.revision));
                 locked(&self.recent).add(&entries)?;
+            } else if wait == Wait::Poll {
+                sleep(POLL_INTERVAL).await;
             }
         }
     }
