@@ -163,7 +163,8 @@ pub(crate) async fn version(client: &Client, limit: Duration) -> Result<String> 
         version: String,
     }
     let request = Request::get("/v1/agent/self");
-    let reply = timeout(limit, client.send(&request)).await.map_err(|_| silent(Call::Read, limit))??;
+    let timed_out = |_| client.unanswered_name().unwrap_or_else(|| silent(Call::Read, limit));
+    let reply = timeout(limit, client.send(&request)).await.map_err(timed_out)??;
     let agent: Itself = reply.json()?;
     Ok(agent.config.version)
 }

@@ -248,6 +248,9 @@ pub(crate) fn unanswered(call: Call, source: reqwest::Error) -> Error {
         None if source.is_connect() && was_closed(&source) => {
             (Effect::NotDone, format!("the agent cannot be reached: {cause}; {AT_LIMIT}"))
         }
+        None if source.is_connect() && source.is_timeout() => {
+            (Effect::NotDone, format!("the agent cannot be reached: {cause}; if it is only slow, raise `dial_timeout`"))
+        }
         None if source.is_connect() => (Effect::NotDone, format!("the agent cannot be reached: {cause}")),
         None => (Effect::Unknown, format!("the connection broke: {cause}; {AT_LIMIT}")),
     };

@@ -2,12 +2,15 @@
 //! agent, so failover works as it does with several endpoints. A *slot* is an agent's stable index among those addresses.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use kvdb_net::{Endpoint, locked};
+use kvdb_net::{Endpoint, Lookups, locked};
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use rustls::ClientConfig;
+use tokio::sync::{Notify, Semaphore};
+
+use crate::client::dial::ADDRESSES;
 
 pub(crate) struct Host {
     pub(crate) endpoint: Endpoint,
@@ -15,6 +18,13 @@ pub(crate) struct Host {
     pub(crate) base: String,
     pub(crate) tls: Option<ClientConfig>,
     pub(crate) slots: Mutex<Slots>,
+    pub(crate) lookups: Arc<Lookups>,
+    /// The lookups of the handle's other hosts.
+    pub(crate) other_lookups: Vec<Arc<Lookups>>,
+    /// Limits the lookups that continue after their request has found another connection.
+    pub(crate) spare_lookups: Semaphore,
+    /// Notified when a probe has found a better host.
+    pub(crate) replaced: Notify,
 }
 
 /// A host's addresses, indexed by slot. An agent can have both an IPv4 and an IPv6 address, as `localhost` does.
@@ -47,6 +57,10 @@ impl Slots {
 }
 
 impl Host {
+    pub(crate) fn is_name(&self) -> bool {
+        self.endpoint.host.parse::<IpAddr>().is_err()
+    }
+
     pub(crate) fn slots(&self) -> MutexGuard<'_, Slots> {
         locked(&self.slots)
     }
@@ -63,7 +77,10 @@ impl Resolve for Slot {
     fn resolve(&self, _name: Name) -> Resolving {
         let Self { host, number } = self.clone();
         Box::pin(async move {
-            let found = kvdb_net::resolve(&host.endpoint.host, host.endpoint.port).await?;
+            let found = match host.is_name() {
+                true => ADDRESSES.try_with(Vec::clone)?,
+                false => kvdb_net::resolve(&host.endpoint.host, host.endpoint.port).await?,
+            };
             let mut slots = host.slots();
             let agents = slots.agents();
             let own = slots.assign(found, number);

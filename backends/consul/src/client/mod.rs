@@ -3,6 +3,7 @@
 pub(crate) mod api;
 pub(crate) mod budget;
 mod connections;
+mod dial;
 mod gateway;
 mod host;
 mod outcome;
@@ -20,18 +21,20 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use kvdb_core::backend::Gate;
 use kvdb_core::{Error, ErrorKind, Result, Secret};
-use kvdb_net::{Call, Credential, Endpoint, Health, Pool, Server, State, invalid};
+use kvdb_net::{Call, Credential, Endpoint, Health, Lookups, Pool, Server, State, invalid};
 use reqwest::header::{AUTHORIZATION, HeaderMap};
-use reqwest::{Method, redirect, retry};
+use reqwest::{Method, RequestBuilder, Response, redirect, retry};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::task::{JoinError, coop::unconstrained};
 use tokio::time::{Instant, timeout, timeout_at};
+use tower::util::MapFutureLayer;
 
 use crate::client::api::TxnReply;
 use crate::client::budget::{CALLS, IDLE, Queue, Task};
 use crate::client::connections::{Connections, Lane, NEW_REPLY};
+use crate::client::dial::{Dialer, Purpose, Step, dial};
 use crate::client::gateway::User;
 use crate::client::host::{Host, Slot};
 use crate::client::outcome::Outcome;
@@ -226,6 +229,11 @@ impl Client {
         hosts(&self.agents()).map(|host| host.endpoint.to_string()).collect()
     }
 
+    /// Returns a timeout error if a host is waiting for the DNS.
+    pub(crate) fn unanswered_name(&self) -> Option<Error> {
+        hosts(&self.agents()).find_map(|host| host.lookups.unanswered(1, Duration::ZERO)).map(Error::from)
+    }
+
     /// Formats the options that select the keyspace. Returns `None` if they all have their defaults.
     pub(crate) fn keyspace(&self) -> Option<String> {
         let route = [
@@ -357,7 +365,18 @@ impl Client {
                 }
             }
         }
-        Err(failure.unwrap_or_else(|| invalid("there are no endpoints")))
+        let unresolved = agents.servers().iter().find_map(|agent| self.unresolved(agent));
+        Err(unresolved.or(failure).unwrap_or_else(|| invalid("there are no endpoints")))
+    }
+
+    /// Returns an error if the current call has run out of time while the agent's name was being resolved.
+    fn unresolved(&self, agent: &Agent) -> Option<Error> {
+        let error = agent.slot.host.lookups.late(1)?;
+        // An agent is unavailable if a call can't connect to it within `dial_timeout`, whichever step is slow.
+        if self.settings.timeout > self.settings.dial_timeout {
+            return Some(Error::new(ErrorKind::Unavailable, error.to_string()));
+        }
+        Some(error.into())
     }
 
     /// Like [`Client::ask`], but first verifies that the agent supports the configured namespace and partition.
@@ -394,6 +413,9 @@ impl Client {
         headers: &HeaderMap,
         late: &Arc<Notify>,
     ) -> Option<Result<Reply>> {
+        if let Some(error) = self.unresolved(agent) {
+            return Some(Err(error));
+        }
         let Request { call, hold, keep_alive, .. } = *request;
         let (method, url, body) = (request.method.clone(), agent.url(&request.path), request.body.clone());
         let lane = if hold.is_some() { Lane::WatchProbes } else { Lane::Requests };
@@ -407,11 +429,17 @@ impl Client {
         // Boxed, because this large future would otherwise increase the size of every watch.
         let exchange = Box::pin(async move {
             let (connections, sent) = (&asked.connections, Instant::now());
-            let send = || {
+            let build = || {
                 let request = connections.client(Lane::Requests).request(method.clone(), &url);
-                request.headers(headers.clone()).body(body.clone()).send()
+                request.headers(headers.clone()).body(body.clone())
             };
-            let response = async { if resends { asked.send_twice(send, &late).await } else { send().await } };
+            let response = async {
+                if resends {
+                    asked.send_twice(build, &late).await
+                } else {
+                    Dialer::new(Purpose::Call).send(build()).await
+                }
+            };
             let response = tokio::select! {
                 biased;
                 response = timeout(limit, response) => match response {
@@ -436,7 +464,7 @@ impl Client {
         if hold.is_some() {
             return Some(exchange.await);
         }
-        let sent = agent.in_turn(next, keep_alive, exchange).await;
+        let sent = agent.in_turn(next, keep_alive, Lookups::with_deadline(Lookups::deadline(), exchange)).await;
         sent.unwrap_or_else(|source| Some(Err(interrupted(call, source))))
     }
 }
@@ -470,13 +498,18 @@ impl Agent {
 
     /// Sends a read, and resends it on a new connection if the reply is late. The agent may only be slow, so the first
     /// request stays open if the connection budget allows both.
-    async fn send_twice<F: Future>(&self, send: impl Fn() -> F, late: &Notify) -> F::Output {
-        let (sent, mut first) = (Instant::now(), Box::pin(send()));
+    async fn send_twice(&self, build: impl Fn() -> RequestBuilder, late: &Notify) -> reqwest::Result<Response> {
+        let sent = Instant::now();
+        let dialer = Dialer::new(Purpose::Call);
+        let mut first = Box::pin(dialer.clone().send(build()));
         if let Ok(response) = timeout(FAILOVER_TIMEOUT, &mut first).await {
             return response;
         }
         late.notify_one();
-        self.connections.replace(sent);
+        if dialer.step() == Step::Agent {
+            self.connections.replace(sent);
+        }
+        let send = || Dialer::new(Purpose::Call).send(build());
         let Some(_permit) = self.queue.try_enter() else {
             drop(first);
             return send().await;
@@ -590,10 +623,20 @@ fn agents(config: &Settings, endpoints: &[String]) -> Result<Arc<Pool<Agent>>> {
         Some(_) => return Err(invalid("`server_name` is not the name of a host")),
         None => None,
     };
-    let agents = endpoints.into_iter().map(|endpoint| {
+    let lookups: Vec<_> = endpoints.iter().map(|_| Arc::new(Lookups::new(config.dial_timeout))).collect();
+    let agents = endpoints.into_iter().zip(&lookups).map(|(endpoint, own)| {
         let host = name.clone().unwrap_or_else(|| endpoint.host.clone());
         let base = Endpoint { host, ..endpoint.clone() }.to_string();
-        let host = Arc::new(Host { endpoint, base, tls: tls.clone(), slots: Mutex::default() });
+        let host = Arc::new(Host {
+            endpoint,
+            base,
+            tls: tls.clone(),
+            slots: Mutex::default(),
+            lookups: Arc::clone(own),
+            other_lookups: lookups.iter().filter(|other| !Arc::ptr_eq(other, own)).cloned().collect(),
+            spare_lookups: Semaphore::new(CALLS),
+            replaced: Notify::new(),
+        });
         Agent::new(config, Slot { host, number: 0 })
     });
     Ok(Arc::new(Pool::new(agents.collect::<Result<_>>()?, 0)))
@@ -607,12 +650,18 @@ fn http(dial_timeout: Duration, slot: &Slot) -> Result<reqwest::Client> {
         .referer(false)
         .retry(retry::never())
         .http1_only()
-        .connect_timeout(dial_timeout)
         .tcp_nodelay(true)
         .tcp_keepalive(Duration::from_secs(15))
         .pool_idle_timeout(IDLE)
         .pool_max_idle_per_host(CALLS)
         .dns_resolver(Arc::new(slot.clone()));
+    let host = Arc::clone(&slot.host);
+    let builder = if host.is_name() {
+        builder
+            .connector_layer(MapFutureLayer::new(move |connecting| dial(Arc::clone(&host), dial_timeout, connecting)))
+    } else {
+        builder.connect_timeout(dial_timeout)
+    };
     with_tls(builder, slot.host.tls.as_ref())?
         .build()
         .map_err(|source| invalid("no HTTP client can be created with these options").with_source(source))

@@ -2,7 +2,7 @@
 //! change, even if another agent forwarded it. While requests are pending, the client therefore *probes* the agent by
 //! asking for its leader. The probes also detect dead connections.
 
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::stream::FuturesUnordered;
@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::client::Agent;
 use crate::client::connections::Lane;
+use crate::client::dial::{Dialer, Purpose, Step};
 
 /// The endpoint that returns the leader's address. It needs no permission and no round trip between servers.
 pub(crate) const LEADER: &str = "/v1/status/leader";
@@ -96,7 +97,9 @@ impl Agent {
         if let Some(leader) = self.leader(lane, headers).await {
             return self.route.leads_to(leader);
         }
-        self.route.missed();
+        if !self.slot.host.lookups.is_waiting() {
+            self.route.missed();
+        }
         let others = agents.candidates().into_iter().filter(|other| !std::ptr::eq(other.server.as_ref(), self));
         let mut replies: FuturesUnordered<_> =
             others.map(|other| async move { other.server.has_leader(headers).await.then_some(other) }).collect();
@@ -106,6 +109,10 @@ impl Agent {
                 // Switch agents now. Waiting for the blocking query's reply would leave writes on the failed agent until then.
                 if agents.current().is_some_and(|current| std::ptr::eq(current.as_ref(), self)) {
                     other.choose();
+                }
+                // A write that is still waiting for the DNS has not been sent, so it can move too.
+                if !Arc::ptr_eq(&self.slot.host, &other.server.slot.host) {
+                    self.slot.host.replaced.notify_waiters();
                 }
                 return self.route.changed.notify_waiters();
             }
@@ -117,14 +124,21 @@ impl Agent {
     }
 
     async fn leader(&self, lane: Lane, headers: &HeaderMap) -> Option<String> {
-        let ask = || {
+        let ask = |dialer: Dialer| {
             let request = self.connections.client(lane).get(self.url(LEADER)).headers(headers.clone());
-            Box::pin(async { request.send().await?.bytes().await })
+            Box::pin(async { dialer.send(request).await?.bytes().await })
         };
-        let (sent, mut reply) = (Instant::now(), ask());
+        let sent = Instant::now();
+        let dialer = Dialer::new(Purpose::Probe);
+        let mut reply = ask(dialer.clone());
         let Ok(body) = timeout(PERIOD, &mut reply).await else {
+            if dialer.step() == Step::Lookup {
+                // Let the probe finish, so that a later request can use its connection.
+                tokio::spawn(timeout(super::REPLY_TIMEOUT, reply));
+                return None;
+            }
             self.connections.replace(sent);
-            self.connections.compare(reply, ask().map(|reply| reply.is_ok()));
+            self.connections.compare(reply, ask(Dialer::new(Purpose::Probe)).map(|reply| reply.is_ok()));
             return None;
         };
         let leader: String = serde_json::from_slice(&body.ok()?).ok()?;

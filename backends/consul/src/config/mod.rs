@@ -162,6 +162,9 @@ pub(crate) struct Settings {
     pub(crate) scope: Scope,
     #[serde(skip)]
     pub(crate) sizes: Sizes,
+    /// The `timeout` option.
+    #[serde(skip)]
+    pub(crate) timeout: Duration,
 }
 
 impl Settings {
@@ -182,6 +185,7 @@ impl Settings {
             password_file: options.password_file().map(Path::to_owned),
             scope: options.backend_config::<Scope>()?.checked()?,
             sizes: options.backend_config::<Sizes>()?.checked()?,
+            timeout: kvdb_net::timeout(options, kvdb_net::DEFAULT_TIMEOUT)?,
             ..options.backend_config()?
         })
     }
@@ -201,6 +205,7 @@ impl From<&ConsulConfig> for Settings {
             password_file: None,
             scope: Scope::default(),
             sizes: Sizes::default(),
+            timeout: kvdb_net::DEFAULT_TIMEOUT,
         }
     }
 }
