@@ -12,6 +12,7 @@ use kvdb_net::{Call, Endpoint, invalid};
 use crate::backend::Shared;
 use crate::client::{Settings, reply};
 use crate::connection;
+use crate::dns::Step;
 
 /// How long to wait for a server's reply if the request sets no limit.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -219,7 +220,8 @@ pub(crate) async fn version(settings: &Settings, limit: Duration) -> Result<Stri
     let Some(endpoint) = settings.endpoints().into_iter().next() else {
         return Err(invalid("there is no endpoint"));
     };
-    let reply = connection::command(&settings.connector, &endpoint, "srvr", limit).await?;
+    let asking = connection::command(&settings.connector, &endpoint, "srvr", limit);
+    let reply = settings.explain_dns(Step::Probe, asking).await?;
     let version = reply.lines().find_map(|line| line.strip_prefix("Zookeeper version:"));
     version
         .map(|version| plain(version.trim()))

@@ -19,7 +19,8 @@ use crate::acl;
 use crate::budget::Client;
 use crate::config::{AuthScheme, Extras, ZooKeeperConfig};
 use crate::connection;
-use crate::error::{disconnected, explain, login_refused, silent};
+use crate::dns::{DnsCheck, Step};
+use crate::error::{dial_timed_out, disconnected, explain, login_refused};
 use crate::layout::Layout;
 use crate::login::{Attempt, Login};
 use crate::sasl::Sasl;
@@ -49,6 +50,9 @@ pub(crate) struct Settings {
     sasl: Option<Sasl>,
     /// Set once a server has accepted a session, which proves that the options are valid.
     has_connected: AtomicBool,
+    dns: DnsCheck,
+    /// The `timeout` option.
+    timeout: Duration,
 }
 
 impl Settings {
@@ -81,6 +85,8 @@ impl Settings {
             login,
             sasl,
             has_connected: AtomicBool::new(false),
+            dns: DnsCheck::new(config.dial_timeout),
+            timeout: extras.timeout,
         })
     }
 
@@ -161,7 +167,7 @@ impl Settings {
             }
             Ok(Err(Cause::AuthFailed)) => return Err(login_refused(self.auth_scheme())),
             Ok(Err(cause)) => cause,
-            Err(_) => return Err(silent(limit)),
+            Err(_) => return Err(dial_timed_out(limit)),
         };
         // `zookeeper-client` does not report why it failed, so connect directly to find out.
         match self.ask_timeout(session_timeout).await {
@@ -192,7 +198,25 @@ impl Settings {
 
     pub(crate) async fn ask_bounds(&self) -> Result<(Duration, Duration)> {
         let (least, most) = (Duration::from_millis(1), Duration::from_millis(i32::MAX as u64));
-        try_join(self.ask_timeout(least), self.ask_timeout(most)).await
+        self.explain_dns(Step::Probe, try_join(self.ask_timeout(least), self.ask_timeout(most))).await
+    }
+
+    /// See [`DnsCheck::explain`].
+    pub(crate) fn explain_dns<T>(
+        &self,
+        step: Step,
+        connecting: impl Future<Output = Result<T>>,
+    ) -> impl Future<Output = Result<T>> {
+        let endpoints = self.endpoints();
+        // Use the kind that the call would get from silent servers. It depends on whether the step fails in time.
+        let unavailable_after = match step {
+            Step::Reconnection => self.dial_timeout,
+            Step::NewSession if endpoints.len() > 1 => self.dial_timeout.saturating_mul(endpoints.len() as u32 + 1),
+            Step::NewSession | Step::Probe => Duration::MAX,
+        };
+        let late_kind = if self.timeout > unavailable_after { ErrorKind::Unavailable } else { ErrorKind::Timeout };
+        // Boxed, because it is large and seldom needed.
+        Box::pin(self.dns.explain(endpoints, late_kind, connecting))
     }
 }
 
@@ -272,9 +296,10 @@ impl Sessions {
             match current {
                 Some(client) if client.state() == SessionState::SyncConnected => return Ok(client),
                 Some(client) if !client.state().is_terminated() => {
-                    reconnected(&client, self.settings.dial_timeout).await?
+                    let reconnecting = reconnected(&client, self.settings.dial_timeout);
+                    self.settings.explain_dns(Step::Reconnection, reconnecting).await?;
                 }
-                _ => self.make().await?,
+                _ => self.settings.explain_dns(Step::NewSession, self.make()).await?,
             }
         }
     }

@@ -86,11 +86,18 @@ pub(crate) struct Extras {
     pub(crate) auth_scheme: AuthScheme,
     /// `max_request_bytes`: the servers' `jute.maxbuffer`.
     pub(crate) request_bytes: usize,
+    /// The `timeout` option.
+    pub(crate) timeout: Duration,
 }
 
 impl Default for Extras {
     fn default() -> Self {
-        Self { password_file: None, auth_scheme: AuthScheme::Digest, request_bytes: REQUEST_BYTES }
+        Self {
+            password_file: None,
+            auth_scheme: AuthScheme::Digest,
+            request_bytes: REQUEST_BYTES,
+            timeout: kvdb_net::DEFAULT_TIMEOUT,
+        }
     }
 }
 
@@ -105,7 +112,11 @@ impl Extras {
             }
         };
         let request_bytes = options.get("max_request_bytes").map_or(Ok(REQUEST_BYTES), request_bytes)?;
-        Ok((config, Self { password_file: options.password_file().map(PathBuf::from), auth_scheme, request_bytes }))
+        let timeout = kvdb_net::timeout(options, kvdb_net::DEFAULT_TIMEOUT)?;
+        Ok((
+            config,
+            Self { password_file: options.password_file().map(PathBuf::from), auth_scheme, request_bytes, timeout },
+        ))
     }
 }
 

@@ -5,7 +5,7 @@ use std::io;
 use std::time::Duration;
 
 use kvdb_core::{Error, ErrorKind, Result};
-use kvdb_net::{ConnectError, Connection, Connector, Endpoint, within};
+use kvdb_net::{ConnectError, Connection, Connector, Endpoint, within, within_option};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::client::NOWHERE;
@@ -66,7 +66,8 @@ fn sized(parts: &[&[u8]]) -> Vec<u8> {
 /// `Timeout` if the server does not reply in time, `Unauthenticated` if one side does not accept the other's
 /// certificate.
 pub(crate) async fn granted_timeout(connector: &Connector, endpoint: &Endpoint, wanted: Duration) -> Result<Duration> {
-    let mut probe = within(connector.timeout, Probe::open(connector, endpoint, wanted)).await.map_err(explain)?;
+    let opening = async { Probe::open(connector, endpoint, wanted).await.map_err(explain) };
+    let mut probe = within_option("`dial_timeout`", connector.timeout, opening).await?;
     probe.close().await;
     Ok(probe.timeout)
 }

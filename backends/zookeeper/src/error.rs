@@ -26,8 +26,8 @@ pub(crate) fn explain(call: Call, cause: Cause) -> Error {
         Cause::NoHosts | Cause::Timeout => (
             K::Unavailable,
             NotDone,
-            "no server can be reached, the ports expect TLS (`zk+https://`), or this host has all connections that the \
-             servers' `maxClientCnxns` allows",
+            "no server can be reached within `dial_timeout`, the ports expect TLS (`zk+https://`), or this host has all \
+             connections that the servers' `maxClientCnxns` allows",
         ),
         Cause::NoAuth => (K::PermissionDenied, Refused, "the user may not do this with the znode"),
         Cause::AuthFailed => (K::Unauthenticated, Refused, "the servers no longer accept the login of the session"),
@@ -107,9 +107,15 @@ pub(crate) fn disconnected(limit: Duration) -> Error {
     Error::new(
         ErrorKind::Unavailable,
         format!(
-            "the connection broke and did not come back within {limit:?}; if the servers run, check `maxClientCnxns`"
+            "the connection broke and did not come back within {limit:?}; if the servers run, check `maxClientCnxns` \
+             and `dial_timeout`"
         ),
     )
+}
+
+pub(crate) fn dial_timed_out(limit: Duration) -> Error {
+    let message = format!("no server replied within {limit:?}; if connecting is only slow, raise `dial_timeout`");
+    Error::new(ErrorKind::Timeout, message).with_retry(Retry::Safe)
 }
 
 pub(crate) fn silent(limit: Duration) -> Error {

@@ -19,6 +19,7 @@ use zookeeper::{Error as Cause, SessionState, Stat, StateWatcher};
 use crate::backend::Shared;
 use crate::budget::Client;
 use crate::client::{Sessions, reconnected};
+use crate::dns::Step;
 use crate::ephemerals::{self, Ephemerals};
 use crate::error::{explain, lease_gone, silent};
 use crate::multi_read::{Found, NodeRead, read_nodes};
@@ -418,7 +419,8 @@ impl Shared {
             }
             let sent = Instant::now();
             let permit = self.leases.permits.take()?;
-            let client = self.sessions.settings.connect(ttl).await?;
+            let settings = &self.sessions.settings;
+            let client = settings.explain_dns(Step::NewSession, settings.connect(ttl)).await?;
             if client.session_timeout() != ttl {
                 drop(client);
                 // The servers' bounds have changed.

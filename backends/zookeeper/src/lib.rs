@@ -12,6 +12,7 @@ mod commit;
 mod config;
 mod connection;
 mod conventions;
+mod dns;
 mod ephemerals;
 mod error;
 mod layout;
