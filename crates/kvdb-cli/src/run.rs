@@ -5,6 +5,7 @@ use std::io::Write as _;
 use std::process::ExitCode;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use kvdb::Retry;
 
@@ -14,6 +15,10 @@ use crate::job::supervisor;
 use crate::output::{NOTES_ARE_JSON, Output, cannot_write, note, print_error};
 use crate::store::Context;
 use crate::{child, signals};
+
+/// How long to wait for the runtime's threads at the end. By then, the command has closed its stores and awaited its own
+/// writes. An abandoned DNS lookup can't be cancelled, and would delay the exit by 10 s or more.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Runs the command with these arguments, of which the first is the program's name. Returns its exit code.
 pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
@@ -67,7 +72,9 @@ fn execute(cli: Cli, hint: Arc<OnceLock<String>>) -> Result<(), Failure> {
         subject: cli.command.subject(),
         hint,
     };
-    runtime.block_on(cli.command.run(context))
+    let outcome = runtime.block_on(cli.command.run(context));
+    runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
+    outcome
 }
 
 /// Returns the URI of `--store` or KVDB_URL; `None` for the default store.
