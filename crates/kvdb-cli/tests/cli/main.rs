@@ -15,6 +15,8 @@ mod config_files;
 mod demo;
 mod deployments;
 mod diagnostics;
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+mod dns;
 mod elect;
 mod env_files;
 // These tests use `/proc`, `flock` and `setsid`. On other systems `./test` reports them as skipped.
