@@ -250,6 +250,143 @@ withStore("after a conflict the editor shows the other value, and replaces only 
   assert.deepEqual([store.run(["get", "color"]), page.errors], ["new", []]);
 });
 
+/** Stores a value as `app`, and opens it in the editor. */
+async function editing(store, value) {
+  store.run(["put", "app", value]);
+  const page = await store.open(browser, `${await store.serve("--write")}#keys?key=app`);
+  await button(page, "Edit").click();
+  return page;
+}
+
+async function submit(page, text, label = "Save") {
+  await page.getByLabel("Value").fill(text);
+  await button(page, label).click();
+}
+
+withStore("a typo in JSON is located, and can be corrected", async (store) => {
+  const page = await editing(store, '{"port":1}');
+  for (const [text, position] of [
+    ["", "line 1, column 1"],
+    ["[1,]", "line 1, column 4"],
+    ["[1}", "line 1, column 3"],
+    ["[01]", "line 1, column 3"],
+    ["{},", "line 1, column 3"],
+    ['{"a" 1}', "line 1, column 6"],
+    ['{"a":1,}', "line 1, column 8"],
+    ['{"a":[]', "line 1, column 8"],
+    ['["a\\q"]', "line 1, column 4"],
+    ['["a\n"]', "line 1, column 4"],
+    ['["😀", <img>]', "line 1, column 7"],
+    ['{\n  "port": 2\n  "tls": true\n}', "line 3, column 3"],
+  ]) {
+    await submit(page, text);
+    await sees(page, `invalid JSON at ${position}.`);
+  }
+  await screenshot(page, "invalid-json");
+  await button(page, "Save").click();
+  assert.equal(store.run(["get", "app"]), '{"port":1}');
+  await page.keyboard.type(",");
+  assert.equal(await button(page, "Save invalid JSON").count(), 0);
+  await button(page, "Save").click();
+  await sees(page, "revision 3");
+  assert.deepEqual([store.run(["get", "app"]), page.errors], ['{\n  "port": 2\n  ,"tls": true\n}', []]);
+});
+
+withStore("only an edit of a JSON object or array is checked", async (store) => {
+  const page = await editing(store, "[]");
+  await submit(page, "42");
+  await button(page, "Edit").click();
+  await submit(page, "{");
+  await sees(page, "revision 4");
+  assert.equal(store.run(["get", "app"]), "{");
+});
+
+withStore("saving invalid JSON keeps the revision check", async (store) => {
+  const page = await editing(store, "[1]");
+  await submit(page, "[2");
+  store.run(["put", "app", "[3]"]);
+  await button(page, "Save invalid JSON").click();
+  await sees(page, "somebody else changed this key");
+  assert.deepEqual([store.run(["get", "app"]), await button(page, "Save invalid JSON").count()], ["[3]", 0]);
+  await button(page, "Save anyway").click();
+  await sees(page, "2 bytes");
+  assert.equal(store.run(["get", "app"]), "[2");
+});
+
+withStore("Save anyway asks before it replaces JSON with a typo", async (store) => {
+  const page = await editing(store, "plain");
+  store.run(["put", "app", "[3]"]);
+  await submit(page, "[2]");
+  await sees(page, "somebody else changed this key");
+  await submit(page, "[2 3]", "Save anyway");
+  await sees(page, "invalid JSON at line 1, column 4.");
+  await sees(page, /^\[3\]$/);
+  await screenshot(page, "invalid-json-race");
+  await button(page, "Save invalid JSON").click();
+  await sees(page, "5 bytes");
+  assert.equal(store.run(["get", "app"]), "[2 3]");
+});
+
+withStore("the history marks the changed fields of one-line JSON", async (store) => {
+  const page = await store.open(browser, await store.serve("--write"));
+  const many = Array.from({ length: 2000 }, (_, n) => n);
+  const cases = [
+    ['{"a":1,"b":2,"c":{"d":3}}', '{"a":4,"b":2,"c":{"d":5}}', ['"a":1', '"d":3'], ['"a":4', '"d":5']],
+    ["[12345678901234567890,1.0]", "[12345678901234567891,1]", ["12345678901234567890", "1.0"], ["12345678901234567891", "1"]],
+    ['["\\u0061,\\"<img>"]', '["a,\\"<img>"]', ['"\\u0061,\\"<img>"'], ['"a,\\"<img>"']],
+    ['{"a":1}', '{"a":1,"a":1}', [], [',"a":1']],
+    ['{"2":0,"1":0}', '{"1":0,"2":0}', ['"2":0,'], [',"2":0']],
+    ["[1,2]", "[1, 2] ", [], [" ", " "]],
+    [`[${many}]`, `[${many.with(900, -1)}]`, ["900"], ["-1"]],
+    [`[${many}]`, `[${many.toReversed()}]`, [`${many}`], [`${many.toReversed()}`]],
+    ["a,b", "a,c", [], []],
+    ["[1]", "[2]\n", ["1"], ["2", "\\x0a"]],
+  ];
+  for (const [at, [before, after, removed, added]] of cases.entries()) {
+    store.run(["put", `k${at}`, before]);
+    store.run(["put", `k${at}`, after]);
+    await button(page, `k${at}`).click();
+    await button(page, "History").click();
+    await sees(page, "put at revision");
+    const texts = (tag) => page.locator("#value pre").first().locator(tag).allTextContents();
+    assert.deepEqual([await texts("del"), await texts("ins")], [removed, added]);
+    assert.deepEqual(await texts("span"), [`- ${before}`, `+ ${after.replace("\n", "\\x0a")}`]);
+    await screenshot(page, `history-json-${at}`);
+  }
+  assert.deepEqual(page.errors, []);
+});
+
+withStore("the search asks for Enter until it has run", async (store) => {
+  const page = await store.open(browser, await store.serve("--write"));
+  const hint = page.getByText("Press Enter to search");
+  await sees(page, "The store is empty");
+  await page.getByLabel("Search keys").fill("app");
+  await hint.waitFor();
+  await screenshot(page, "search");
+  await page.keyboard.press("Enter");
+  await hint.waitFor({ state: "hidden" });
+  await page.keyboard.type("s");
+  await hint.waitFor();
+  await page.getByLabel("Search keys").fill("");
+  await hint.waitFor({ state: "hidden" });
+});
+
+withStore("the locks table fits the ids of Kubernetes pods", async (store) => {
+  const page = await store.open(browser, `${await store.serve("--write")}#locks`);
+  for (const pod of ["x2k4q", "m8n7p", "z5w6r"]) {
+    hold(store, "lock", "nightly-backup", "--holders", "2", "--id", `checkout-api-7d9f8b6c5d-${pod}:1-0123456789abcdef`);
+    await sees(page, pod);
+  }
+  const top = async (selector) => (await page.locator(selector).nth(1).boundingBox()).y;
+  assert.ok(Math.abs((await top(".holder")) - (await top("time"))) < 8, "the second holder is level with its age");
+  for (const width of [1400, 1100, 800, 420]) {
+    await page.setViewportSize({ width, height: 400 });
+    await screenshot(page, `locks-pods-${width}`);
+    assert.ok(await page.locator("#view-locks").evaluate((it) => it.scrollWidth <= it.clientWidth), `overflow at ${width} px`);
+    assert.deepEqual(await page.locator("time").evaluateAll((all) => all.map((it) => it.getClientRects().length)), [1, 1, 1]);
+  }
+});
+
 withStore("Save and Delete look different from tabs and Cancel", async (store) => {
   store.run(["put", "color", "red"]);
   const page = await store.open(browser, await store.serve("--write"));

@@ -109,6 +109,7 @@ export function update(changes) {
 }
 
 function find() {
+  byId("search-hint").hidden = true;
   search = byId("search").value || undefined;
   open = new Map([["", unread()]]);
   draw();
@@ -120,7 +121,11 @@ byId("find").addEventListener("submit", (event) => {
   event.preventDefault();
   find();
 });
-byId("search").addEventListener("input", () => search && !byId("search").value && find());
+byId("search").addEventListener("input", () => {
+  const typed = byId("search").value || undefined;
+  if (search && !typed) find();
+  byId("search-hint").hidden = typed === search;
+});
 
 byId("tree").addEventListener("keydown", (event) => {
   const buttons = [...byId("tree").querySelectorAll("button")];

@@ -1,6 +1,7 @@
 // The chosen key: its value, its history, and the editor.
 
 import { button, byId, call, dim, element, name, oneAtATime, problem, show, visible } from "./common.js";
+import { compare, isObjectOrArray, syntaxError } from "./json.js";
 
 let store = { writable: false, history: false };
 /** What the panel shows. `pair` is null for a key that does not exist. */
@@ -57,12 +58,7 @@ const refresh = oneAtATime(async () => {
  * @param {string | null} text
  */
 function indented(text) {
-  try {
-    const parsed = JSON.parse(text);
-    if (parsed === null || typeof parsed !== "object") return undefined;
-  } catch {
-    return undefined;
-  }
+  if (!isObjectOrArray(text)) return undefined;
   let depth = 0;
   const line = () => `\n${"  ".repeat(Math.min(depth, 40))}`;
   return text.replace(/"(?:[^"\\]|\\.)*"|\{\s*\}|\[\s*\]|\s+|[{}[\],:]/g, (token) => {
@@ -85,13 +81,30 @@ function hexadecimal({ bytes, size }) {
   return lines.join("\n");
 }
 
+/**
+ * Draws a line diff. If one line of JSON replaces another, only the changed fields are marked.
+ * @param {[string, string][]} lines The sign and the text of each line, including its line break.
+ */
+function difference(lines) {
+  const signs = lines.map(([sign]) => sign).join("");
+  const texts = lines.map(([, text]) => text);
+  if (signs !== "-+" || !texts.every(isObjectOrArray)) {
+    const colors = { "+": "good", "-": "bad" };
+    return lines.map(([sign, text]) => element("span", { className: colors[sign] ?? "" }, `${sign} ${text.replace(/\n$/, "")}`));
+  }
+  // A line break has no width, so its mark would be invisible.
+  const escaped = (text) => text.replace("\r", "\\x0d").replace("\n", "\\x0a");
+  const marked = (runs, tag, className) => runs.map(({ text, isChanged }) => (isChanged ? element(tag, { className }, escaped(text)) : text));
+  const { before, after } = compare(texts[0], texts[1]);
+  return [element("span", {}, "- ", ...marked(before, "del", "bad")), element("span", {}, "+ ", ...marked(after, "ins", "good"))];
+}
+
 function history() {
   if (!view.history) return [dim("Loading…")];
   if (view.history.length === 0) return [dim("The store has no past changes of this key.")];
-  const line = ([sign, text]) => element("span", { className: { "+": "good", "-": "bad" }[sign] ?? "" }, `${sign} ${text}`);
   return view.history.flatMap(({ event, revision, lines }) => [
     dim(`${event} at revision ${revision}`),
-    element("pre", {}, ...(lines?.length ? lines.map(line) : [lines ? "(the same value)" : "(not shown as text)"])),
+    element("pre", {}, ...(lines?.length ? difference(lines) : [lines ? "(the same value)" : "(not shown as text)"])),
   ]);
 }
 
@@ -159,9 +172,28 @@ function edit() {
   const save = element("button", { className: "primary" }, "Save");
   // The next save replaces only the revision that the user has seen.
   let revision = shown.pair?.revision;
+  let expectsJson = isObjectOrArray(shown.pair?.text);
+  // The invalid JSON that the user has chosen to save. After a conflict, the editor does not ask about it again.
+  let accepted;
+  const warning = element("div", { id: "warning" });
+  const saveInvalid = () => {
+    accepted = text.value;
+    save.click();
+  };
+  const warn = ({ offset, line, column }) => {
+    const notice = problem(`Nothing was written: invalid JSON at line ${line}, column ${column}. Correct the text, or save it as it is.`);
+    show(warning, notice, button("Save invalid JSON", saveInvalid, { className: "danger" }));
+    text.setSelectionRange(offset, offset);
+    text.focus();
+    warning.scrollIntoView({ block: "nearest" });
+  };
+  text.oninput = () => show(warning);
   key.oninput = () => {
-    [revision, save.textContent] = [undefined, "Save"];
+    revision = undefined;
+    expectsJson = false;
+    save.textContent = "Save";
     show(message);
+    show(warning);
   };
   const leave = (next) => {
     shown.isEditing = false;
@@ -169,6 +201,9 @@ function edit() {
   };
   const onsubmit = async (event) => {
     event.preventDefault();
+    const position = expectsJson && text.value !== accepted && syntaxError(text.value);
+    if (position) return warn(position);
+    show(warning);
     const query = { key: shown.key ?? key.value, revision };
     save.disabled = key.disabled = true;
     try {
@@ -178,13 +213,14 @@ function edit() {
       const other = error.status === 409 ? await call("value", { key: query.key }).catch(() => undefined) : undefined;
       show(message, problem(`${refusal(error, revision)} Your text is still here.`), ...(other === undefined ? [] : otherValue(other)));
       if (other !== undefined) [revision, save.textContent] = [other?.revision, "Save anyway"];
+      expectsJson ||= isObjectOrArray(other?.text);
       text.focus();
     }
     save.disabled = key.disabled = false;
   };
   const buttons = element("div", { className: "buttons" }, save, button("Cancel", () => leave(shown.key)));
   const title = element("h2", {}, shown.key ? name(shown.key) : "New key");
-  show(byId("value"), element("form", { onsubmit }, title, message, !shown.key && key, text, buttons));
+  show(byId("value"), element("form", { onsubmit }, title, message, !shown.key && key, text, buttons, warning));
   (shown.key ? text : key).focus();
 }
 

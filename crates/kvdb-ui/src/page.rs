@@ -22,6 +22,7 @@ const ASSETS: &[(&str, &str, &str)] = &[
     ("style.css", "text/css", include_str!("../assets/style.css")),
     ("main.js", "text/javascript", include_str!("../assets/main.js")),
     ("common.js", "text/javascript", include_str!("../assets/common.js")),
+    ("json.js", "text/javascript", include_str!("../assets/json.js")),
     ("tree.js", "text/javascript", include_str!("../assets/tree.js")),
     ("value.js", "text/javascript", include_str!("../assets/value.js")),
     ("tables.js", "text/javascript", include_str!("../assets/tables.js")),

@@ -87,9 +87,10 @@ pub(crate) async fn history(State(app): Shared, Query(Named { key }): Query<Name
 }
 
 /// Returns the changed lines with two lines of context, each as its diff sign and its text.
+/// A line keeps its line break, because that can be what has changed.
 fn differences(before: &str, after: &str) -> Vec<(String, String)> {
     let diff = TextDiff::configure().timeout(std::time::Duration::from_millis(50)).diff_lines(before, after);
     let groups = diff.grouped_ops(2);
     let lines = groups.iter().flatten().flat_map(|op| diff.iter_changes(op));
-    lines.map(|line| (line.tag().to_string(), line.value().trim_end_matches('\n').to_owned())).collect()
+    lines.map(|line| (line.tag().to_string(), line.value().to_owned())).collect()
 }
