@@ -15,6 +15,7 @@ pub mod options;
 mod outage;
 pub mod portworx;
 pub mod prelude;
+mod process;
 #[doc(hidden)]
 pub mod random;
 pub mod recipes;

@@ -53,6 +53,14 @@ impl Generator {
     pub(crate) fn unique_id(&self) -> String {
         format!("{:032x}", self.within(0..=u128::MAX))
     }
+
+    /// Returns the default id for one acquisition of a lock. A seeded run leaves out the process, so that it can be repeated.
+    pub(crate) fn holder_id(&self) -> String {
+        match self.0 {
+            Some(_) => self.unique_id(),
+            None => format!("{}-{:016x}", crate::process::process_id(), self.within(0..=u64::MAX)),
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -89,4 +97,14 @@ pub fn within<T: SampleUniform>(range: impl SampleRange<T>) -> T {
 /// could use, so the factor is fixed in a simulation.
 pub(crate) fn jitter() -> f64 {
     if Generator::of_thread().0.is_some() { 0.75 } else { rand::random_range(0.5..1.0) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_seeded_holder_id_does_not_depend_on_the_process() {
+        assert_eq!(Generator::from_seed(1).holder_id(), Generator::from_seed(1).unique_id());
+    }
 }

@@ -19,6 +19,8 @@ use libtest_mimic::{Arguments, Trial};
 
 type Scenario = fn(Client, Client);
 
+const DEFAULT_ID: &str = "a lock with the default id is named, broken and awaited by the other";
+
 const SCENARIOS: &[(&str, Scenario)] = &[
     ("the lock, leadership and job of a killed holder pass on", scenarios::killed_holder),
     ("both see the same keys and revisions", scenarios::keys),
@@ -38,6 +40,7 @@ const SCENARIOS: &[(&str, Scenario)] = &[
 const SINCE_0_1_1: &[(&str, Scenario)] = &[
     ("the reason of a dead job is read and deleted by the other", scenarios::dead_job),
     ("both see the same kinds of locks", scenarios::purposes),
+    (DEFAULT_ID, scenarios::default_id),
 ];
 
 const SINCE_0_1_2: &[(&str, Scenario)] = &[
@@ -159,6 +162,19 @@ fn main() -> ExitCode {
                 scenarios::reopening(&start(first, "a"));
                 Ok(())
             }));
+            if ["etcd", "consul"].contains(&store) && scenarios().any(|(what, _)| *what == DEFAULT_ID) {
+                for layout in ["etcd", "portworx"].into_iter().filter(|layout| *layout != "etcd" || store == "etcd") {
+                    tests.push(Trial::test(format!("{layout} layout: {}", name(DEFAULT_ID)), move || {
+                        let server = network::start(store)?;
+                        let uri = format!("{}?lock_layout={layout}", server.uri());
+                        scenarios::default_id(
+                            Client::start(first, &uri, "app", "a"),
+                            Client::start(second, &uri, "app", "b"),
+                        );
+                        Ok(())
+                    }));
+                }
+            }
             if store == "redis" {
                 tests.push(Trial::test(name("a lock has one holder through a restart that loses it"), move || {
                     let server = kvdb_servers::Redis::start(kvdb_servers::RedisSetup::default().config("save \"\""))?;

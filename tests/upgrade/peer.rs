@@ -184,6 +184,15 @@ impl Peer {
 
             // From 0.1.1 on, up to the next empty line.
             ["lock-with", value] => ok(self.lock.insert(kv.lock("lock").id(id).value(value).await?)),
+            ["lock-unnamed"] => self.lock.insert(kv.lock("lock").await?).id().to_owned(),
+            ["waiters"] => {
+                let locks = kvdb::recipes::LockInspector::new(kv).list().await?;
+                locks.iter().map(|lock| lock.waiters.len()).sum::<usize>().to_string()
+            }
+            ["break"] => {
+                let token = kv.lock_holder("lock").await?.ok_or("no holder")?.token;
+                kvdb::recipes::LockInspector::new(kv).break_lock("lock", token).await?.to_string()
+            }
             ["kinds"] => {
                 let locks = kvdb::recipes::LockInspector::new(kv).list().await?;
                 locks.iter().map(|lock| format!("{}={}", lock.name, lock.kind())).collect::<Vec<_>>().join(" ")

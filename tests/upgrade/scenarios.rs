@@ -119,6 +119,20 @@ pub(crate) fn lock(a: Client, b: Client) {
     b.does("try-read");
 }
 
+pub(crate) fn default_id(a: Client, b: Client) {
+    let id = a.ask("lock-unnamed");
+    b.says("holder", &id);
+    b.says("try-lock", &format!("held by {id}"));
+    b.says("break", "true");
+    a.says("put-fenced", "lock lost");
+    a.ask("lock-unnamed");
+    b.send("lock");
+    a.eventually_says("waiters", "1");
+    b.still_waits();
+    a.does("unlock");
+    assert_eq!(b.answer(), "ok");
+}
+
 fn hand_over(holder: &Client, next: &Client) {
     let token = holder.number("token");
     next.send("lock");

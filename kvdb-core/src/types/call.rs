@@ -187,7 +187,7 @@ impl Default for SnapshotOptions {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LockOptions {
-    /// The holder id that other clients see while the lock is held. Defaults to a random id.
+    /// The holder id that other clients see while the lock is held. Defaults to `host:pid` with a random suffix.
     pub id: Option<String>,
     /// How long to wait for the lock. If zero, kvdb tries only once. `None` uses the handle's setting, which defaults
     /// to 300 seconds.

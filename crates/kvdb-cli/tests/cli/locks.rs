@@ -112,3 +112,16 @@ fn a_grace_that_does_not_fit_into_the_ttl_is_refused_with_numbers_that_do() {
         assert!(!kvdb.path("ran").exists());
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_default_id_of_an_app_names_its_process_and_its_acquisition() {
+    use kvdb::KvdbExt as _;
+    let kvdb = Kvdb::new();
+    let kv = kvdb::connect(&format!("redb:{}?shared=true", kvdb.path("kvdb.redb").display())).await.unwrap();
+    let first = kv.lock("first").await.unwrap();
+    let second = kv.lock("second").await.unwrap();
+    assert_ne!(first.id(), second.id());
+    let (process, suffix) = first.id().rsplit_once('-').unwrap();
+    assert!(process.ends_with(&format!(":{}", std::process::id())) && suffix.len() == 16, "{}", first.id());
+    assert_eq!(kvdb.run(&["--json", "locks", "first"]).json()["holders"][0]["id"], first.id());
+}

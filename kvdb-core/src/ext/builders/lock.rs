@@ -34,7 +34,9 @@ impl<'a, K: Kvdb + ?Sized> Lock<'a, K> {
         Self { kv, name, options: LockOptions::default() }
     }
 
-    /// Sets the ID that other clients see while you hold the lock. The default is a random ID.
+    /// Sets the ID that other clients see while you hold the lock.
+    ///
+    /// The default is `host:pid-` followed by 16 random hex digits, which are new for each acquisition.
     pub fn id(mut self, id: impl Into<String>) -> Self {
         self.options.id = Some(id.into());
         self

@@ -88,7 +88,7 @@ pub struct Election {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ElectionOptions {
-    /// The id that other processes see. If `None`, a random id is used.
+    /// The id that other processes see. Defaults to `host:pid` with a random suffix.
     pub id: Option<String>,
     /// How long it takes for another candidate to take over after the leader crashes. If `None`, the handle's lock TTL
     /// (16 seconds by default) is used.
@@ -98,7 +98,7 @@ pub struct ElectionOptions {
 }
 
 impl ElectionOptions {
-    /// Creates options that use a random id and the handle's TTL and timeout.
+    /// Creates options that use the default id and the handle's TTL and timeout.
     #[must_use]
     pub fn new() -> Self {
         Self::default()

@@ -8,7 +8,7 @@ use tracing::Instrument as _;
 
 use super::{Election, ElectionOptions};
 use crate::monitor::Report;
-use crate::recipes::once::process_id;
+use crate::process::process_id;
 use crate::recipes::supervisor::{Ended, Failure, OnFailure, Ownership, RetryDelay, Supervisor, Tenure, has_tenure};
 use crate::{Kvdb as _, Result, Revision};
 

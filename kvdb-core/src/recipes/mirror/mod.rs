@@ -198,7 +198,7 @@ impl Mirror {
         self
     }
 
-    /// Sets the id that other mirrors see while they are waiting for this one. Defaults to a random id.
+    /// Sets the id that other mirrors see while they are waiting for this one. Defaults to `host:pid` with a random suffix.
     pub fn id(mut self, id: impl Into<String>) -> Self {
         self.settings.id = Some(id.into());
         self

@@ -30,6 +30,7 @@ use super::follow::{Follow, Keys, Step, is_temporary};
 use super::supervisor::{DEFAULT_DRAIN, Ended, JobTimeout, OnFailure, Ownership, Tenure, can_pass, has_tenure};
 use crate::backend::{Backoff, sleep};
 use crate::monitor::Report;
+use crate::process::process_id;
 use crate::types::to_json;
 use crate::{
     Capabilities, Error, ErrorKind, Event, Handle, KvPair, Kvdb, KvdbExt, LockGuard, LockOptions, Result, Retry,
@@ -572,11 +573,4 @@ impl OnceTurn {
 
 fn changed_record() -> Error {
     Error::new(ErrorKind::Modified, "this number or a higher one was recorded while the work ran")
-}
-
-/// Returns `host:pid`.
-pub(super) fn process_id() -> String {
-    let variable = || std::env::var("HOSTNAME").or_else(|_| std::env::var("COMPUTERNAME")).ok();
-    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").ok().or_else(variable);
-    format!("{}:{}", host.as_deref().map_or("unknown", str::trim), std::process::id())
 }

@@ -12,7 +12,7 @@ use super::claim::retry;
 use super::dispatcher::{Dispatcher, SlotEnd};
 use super::outcome::{log_if_failed, report_start};
 use super::{Job, Queue, leases};
-use crate::recipes::once::process_id;
+use crate::process::process_id;
 use crate::recipes::supervisor::{
     Ended, Failure, JobTimeout, OnFailure, Ownership, RetryDelay, Supervisor, Tenure, has_tenure,
 };

@@ -22,10 +22,10 @@ use std::time::Duration;
 
 use futures_core::stream::BoxStream;
 
-use super::once::process_id;
 use super::supervisor::{DEFAULT_DRAIN, Failure, OnFailure, Supervisor};
 use crate::engine::for_recipes::ChangedLocks;
 use crate::monitor::Report;
+use crate::process::process_id;
 use crate::types::Mutex;
 use crate::{AdminRequest, Error, Handle, Kvdb as _, LockLayout, LockOptions, Result, Revision};
 use roster::Roster;

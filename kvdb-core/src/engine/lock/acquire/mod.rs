@@ -93,7 +93,7 @@ impl Locks {
             let settings = self.settings.lock();
             (options.wait.unwrap_or(settings.wait), options.hold.or(settings.hold).filter(|hold| !hold.is_zero()))
         };
-        let id = options.id.unwrap_or_else(|| self.core.random.unique_id());
+        let id = options.id.unwrap_or_else(|| self.core.random.holder_id());
         // Read the whole queue if the call doesn't wait, because its error names the holder, or if the store has
         // claims, which can be anywhere in the queue.
         let reads_tail = !wait.is_zero() && self.core.backend.lock_delay().is_none();
