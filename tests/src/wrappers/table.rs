@@ -147,6 +147,7 @@ pub(super) async fn every_call(on: On) -> Proof {
     calls.lock().unwrap().clear();
     for call in REFUSED {
         let error = expect_kind(soon(call, make(&raised, call)).await?, &ErrorKind::NoQuorum)?;
+        ensure_eq!(error.message().contains("`auto=true`"), true, "{call}: the advice of {error:?}");
         ensure_eq!(error.backend(), Some(on.store.name()), "{call}: the backend of {error:?}");
         ensure_eq!(error.retry(), Retry::Safe, "{call}: {error:?}");
         ensure!(error.operation().is_some() && error.to_string().contains("no-quorum"), "{call}: {error}");

@@ -92,6 +92,8 @@ impl Interceptor for NoQuorum {
 
     fn before<'a>(&'a self, call: &Call<'_>) -> Before<'a, ()> {
         const REFUSED: &str = "the store has no quorum; the wrapper `no-quorum` refuses the call until it is back";
+        const ALWAYS_REFUSED: &str = "the wrapper `no-quorum` refuses calls until it is removed, even if the store is healthy; \
+            add it with `auto=true` to refuse them only during an outage";
         if call.operation == Close {
             // Release any waiting watches. The closed store rejects further calls itself.
             self.removed();
@@ -103,6 +105,7 @@ impl Interceptor for NoQuorum {
             Watch => Before::Wait(Box::pin(async {
                 self.state.subscribe().wait_for(|state| *state != State::Refusing).await.map_or(Ok(()), |_| Ok(()))
             })),
+            _ if self.auto.is_none() => Before::Refuse(Error::new(ErrorKind::NoQuorum, ALWAYS_REFUSED)),
             _ => Before::Refuse(Error::new(ErrorKind::NoQuorum, REFUSED)),
         }
     }
