@@ -51,7 +51,7 @@ const GUESSES: &[(&str, &str)] = &[
     ("get", "cat read show stat exists mget"),
     ("del", "rm delete remove unlink unset"),
     ("del --tree", "rmr rmdir deleteall"),
-    ("ls", "list keys scan dir"),
+    ("ls", "keys scan dir"),
     ("mv", "move rename"),
     ("locks break", "unlock release"),
     ("elect", "leader election campaign"),

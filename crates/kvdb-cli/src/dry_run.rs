@@ -37,6 +37,10 @@ impl DryRun {
         self.out.print(|| extended(json!({ "would": name, "key": key }), fields), || format!("{name}\t{key}"))
     }
 
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.created + self.overwritten + self.deleted == 0
+    }
+
     pub(crate) fn finish(self) -> Result<(), Failure> {
         self.finish_with(&[])
     }

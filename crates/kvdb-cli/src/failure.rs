@@ -8,6 +8,17 @@ use serde_json::{Value, json};
 
 use crate::key;
 
+/// The library's advice for Rust programs, each with its counterpart for the CLI.
+const ADVICE: &[[&str; 2]] = &[
+    [
+        "attach the key to a lease instead: `kv.put(..).lease(&lease)`",
+        "`kvdb temp` keeps a key for as long as a command runs",
+    ],
+    ["use put or update", "`kvdb put` without --create overwrites it"],
+    ["update; create it,", "update; create it with a plain `kvdb put`,"],
+    ["`delete_tree` or ", ""],
+];
+
 /// Why a command ended without success.
 #[derive(Debug)]
 pub enum Failure {
@@ -94,6 +105,9 @@ impl Failure {
         match self {
             Self::Store(error) => {
                 let mut text = headline(error);
+                for [library, cli] in ADVICE.iter().filter(|[library, _]| error.message().contains(library)) {
+                    text = text.replace(library, cli);
+                }
                 let mut cause = error.source();
                 while let Some(error) = cause {
                     let shown = error.to_string();
@@ -113,6 +127,7 @@ impl Failure {
             }
             Self::CannotRun(program, error) => Some(format!("cannot run `{program}`: {error}")),
             Self::Refused { message, .. } => Some(message.clone()),
+            Self::Usage(text) if text.ends_with(" --help`") => Some(text.clone()),
             Self::Usage(text) => Some(format!("{text}; `kvdb help` shows how")),
             Self::Exit(_) => None,
         }

@@ -9,7 +9,8 @@ use tracing::field::Field;
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Metadata, Subscriber};
 
-use crate::output::{Output, note, print_error};
+use crate::outage::print_without_blocking;
+use crate::output::{Output, note_line};
 
 const NOTICE: &str = "kvdb::notice";
 
@@ -26,7 +27,10 @@ struct Notices {
 
 impl Notices {
     fn print(&self, label: &str, text: &str) {
-        if self.json { print_error(&json!({ "warning": text }).to_string()) } else { note(&format!("{label}: {text}")) }
+        let line =
+            if self.json { json!({ "warning": text }).to_string() } else { note_line(&format!("{label}: {text}")) };
+        // A notice can come from a connection attempt that a keep-alive is waiting for.
+        print_without_blocking(line);
     }
 }
 

@@ -11,6 +11,7 @@ use base64::engine::general_purpose::STANDARD;
 use indicatif::HumanCount;
 use kvdb::KvPair;
 use kvdb::key_text::visible;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde_json::{Map, Value, json};
 
 use crate::failure::Failure;
@@ -107,6 +108,18 @@ pub(crate) fn for_stdout(text: &str) -> Cow<'_, str> {
 /// Wraps an error from writing to stdout.
 pub(crate) fn cannot_write(error: io::Error) -> Failure {
     Failure::Io("cannot write the output".to_owned(), error)
+}
+
+/// Waits until stdout is a pipe without a reader. Returns `None` for a terminal, whose end is reported by a signal.
+pub(crate) async fn until_reader_ends() -> Option<Failure> {
+    const POLL_INTERVAL: Duration = Duration::from_millis(250);
+    let stdout = Some(io::stdout()).filter(|stdout| !stdout.is_terminal())?;
+    let mut pipe = [PollFd::new(&stdout, PollFlags::empty())];
+    while !pipe[0].revents().contains(PollFlags::ERR) {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        poll(&mut pipe, Some(&Timespec::default())).ok()?;
+    }
+    Some(cannot_write(io::ErrorKind::BrokenPipe.into()))
 }
 
 /// Whether a value is text without control characters other than white space.

@@ -115,17 +115,22 @@ pub(crate) struct Signals {
 impl Signals {
     /// Receives INT (Ctrl-C), TERM and HUP.
     pub(crate) fn listen() -> Result<Self, Failure> {
-        Self::of(&[])
+        Self::of(&ENDING)
+    }
+
+    /// Receives only INT. The other signals keep their default action.
+    pub(crate) fn for_ctrl_c() -> Result<Self, Failure> {
+        Self::of(&[Signal::INT])
     }
 
     /// Also receives the signals that a child may use, and CHLD. If CHLD stayed ignored, its exit status would be lost.
     pub(crate) fn for_job() -> Result<Self, Failure> {
-        Self::of(&[&PASSED_ON[..], &[Signal::CHILD]].concat())
+        Self::of(&[&ENDING[..], &PASSED_ON, &[Signal::CHILD]].concat())
     }
 
-    fn of(others: &[Signal]) -> Result<Self, Failure> {
+    fn of(signals: &[Signal]) -> Result<Self, Failure> {
         let failed = |error| Failure::Io("cannot listen for signals".to_owned(), error);
-        let wanted = ENDING.iter().chain(others).filter(|signal| **signal == Signal::CHILD || !is_ignored(**signal));
+        let wanted = signals.iter().filter(|signal| **signal == Signal::CHILD || !is_ignored(**signal));
         let wanted: Vec<i32> = wanted.map(|signal| signal.as_raw()).collect();
         let mut signals = SignalsInfo::<WithRawSiginfo>::new(wanted).map_err(failed)?;
         let (listener, (sender, arrived)) = (signals.handle(), mpsc::unbounded_channel());

@@ -270,7 +270,7 @@ impl Context {
     /// Opens the store, runs `work`, and closes the store even if `work` fails. Closing releases leases, locks and the
     /// file.
     pub(crate) async fn with_store<T>(
-        self,
+        &self,
         work: impl AsyncFnOnce(&Handle, Output) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
         let kv = self.open().await?;
@@ -280,7 +280,7 @@ impl Context {
 
     /// Like [`Self::with_store`], for two stores given as arguments instead of `--store`. The first is only read.
     pub(crate) async fn with_two_stores<T>(
-        self,
+        &self,
         (first, second): (&str, &str),
         work: impl AsyncFnOnce(&Handle, &Handle, Output) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
@@ -331,14 +331,16 @@ impl ForeignData {
         Ok(Self { options: context.options(&uri)?, setting, uri })
     }
 
-    /// Prints the advice if `kv` shows no key in this directory.
-    pub(crate) async fn note_if_hidden(&self, kv: &impl Kvdb, directory: &str) {
+    /// Prints the advice if `kv` shows no key in this directory. Returns whether it did.
+    pub(crate) async fn note_if_hidden(&self, kv: &impl Kvdb, directory: &str) -> bool {
         if self.setting.is_some()
             && kv.list(directory).limit(1).names().await.is_ok_and(|names| names.is_empty())
             && let Some(advice) = self.advice(Target::Tree(directory)).await
         {
             note(&format!("no key found in {}, but {advice}", describe(&self.uri)));
+            return true;
         }
+        false
     }
 
     /// Returns advice if other programs stored data at `target`. It reconnects, so call it only if nothing was found.

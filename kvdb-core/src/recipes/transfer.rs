@@ -189,7 +189,8 @@ impl Transfer {
         }
         let pairs = if self.is_tree { kv.list(from).await? } else { Vec::from_iter(kv.get(from).await?) };
         if pairs.is_empty() {
-            return Err(Error::new(ErrorKind::NotFound, "there is nothing to copy").with_key(from));
+            let message = if self.is_tree { "the directory has no keys" } else { "the key does not exist" };
+            return Err(Error::new(ErrorKind::NotFound, message).with_key(from));
         }
         // Keep a target key's value only if the key could be a copy from an earlier run.
         let as_copy = |pair: KvPair| (pair.key, (self.resumes && pair.lease.is_none()).then_some(pair.value));

@@ -1,13 +1,15 @@
+use std::ops::Range;
 use std::time::Duration;
 
 use clap::Args;
-use comfy_table::{Table, TableStyle, presets};
+use comfy_table::{Table, presets};
 use kvdb::backend::BackendFactory;
 use kvdb::{Capabilities, Limits};
 use serde_json::{Value, json};
 
 use super::Run;
 use crate::failure::Failure;
+use crate::layout;
 use crate::output::milliseconds;
 use crate::store::Context;
 
@@ -26,12 +28,11 @@ pub(crate) struct Backends {
 
 impl Run for Backends {
     async fn run(self, context: Context) -> Result<(), Failure> {
-        let style = if self.markdown { presets::ASCII_MARKDOWN } else { presets::UTF8_FULL_CONDENSED };
         let backends = kvdb::backends();
         if context.out.is_json() {
             return backends.iter().try_for_each(|backend| context.out.line(&backend_json(backend).to_string()));
         }
-        context.out.line(&table(&backends, style))
+        context.out.line(&table(&backends, self.markdown))
     }
 }
 
@@ -74,21 +75,41 @@ const LIMITS: &[LimitRow] = &[
     ("longest TTL", "of a key or lease", |limits| limits.ttl_max.map_or_else(|| "none".to_owned(), days)),
 ];
 
-fn table(backends: &[&BackendFactory], style: TableStyle) -> String {
-    let mut table = Table::new();
-    table.load_style(style);
-    let head = ["", "means"].into_iter().map(str::to_owned);
-    table.set_header(head.chain(backends.iter().map(|backend| backend.name.to_owned())));
+fn table(backends: &[&BackendFactory], markdown: bool) -> String {
+    let head = Vec::from_iter(["", "means"].into_iter().chain(backends.iter().map(|backend| backend.name)));
+    let mut rows: Vec<Vec<String>> = Vec::new();
     for (capability, meaning) in MEANING {
         let cells = backends.iter().map(|backend| cell(backend, *capability).to_owned());
-        table.add_row([capability.to_string(), (*meaning).to_owned()].into_iter().chain(cells));
+        rows.push([capability.to_string(), (*meaning).to_owned()].into_iter().chain(cells).collect());
     }
     for (name, meaning, text) in LIMITS {
         let cells = backends.iter().map(|backend| text(&(backend.limits)()));
-        table.add_row([*name, *meaning].into_iter().map(str::to_owned).chain(cells));
+        rows.push([*name, *meaning].into_iter().map(str::to_owned).chain(cells).collect());
     }
-    let table = table.trim_fmt();
-    if backends.iter().any(|backend| is_file(backend)) { format!("{table}\n\n{SHARED_FILE}") } else { table }
+    let table = if markdown {
+        Table::new().load_style(presets::ASCII_MARKDOWN).set_header(head).add_rows(rows).trim_fmt()
+    } else {
+        let columns = layout::columns(&head, &rows).or_else(|| with_legend(&head, &rows));
+        columns.unwrap_or_else(|| layout::table(head, rows.into_iter()))
+    };
+    let footnote = if markdown { SHARED_FILE.to_owned() } else { layout::wrap(SHARED_FILE, 4) };
+    if backends.iter().any(|backend| is_file(backend)) { format!("{table}\n\n{footnote}") } else { table }
+}
+
+/// Moves the meanings in front of the table, so that the stores stay side by side on a narrow terminal. If they still don't
+/// fit, they are spread over two tables.
+fn with_legend(head: &[&str], rows: &[Vec<String>]) -> Option<String> {
+    let table = |stores: Range<usize>| {
+        let rows = rows.iter().map(|row| Some([row.get(..1)?, row.get(stores.clone())?].concat()));
+        layout::columns(&[&[""], head.get(stores.clone())?].concat(), &rows.collect::<Option<Vec<_>>>()?)
+    };
+    let middle = head.len().midpoint(2);
+    let tables = table(2..head.len()).or_else(|| Some(table(2..middle)? + "\n\n" + &table(middle..head.len())?))?;
+    let mut legend = String::new();
+    for row in rows {
+        legend += &layout::wrap(&format!("{:<19} {}\n", row.first()?, row.get(1)?), 20);
+    }
+    Some(format!("{legend}\n{tables}"))
 }
 
 /// A factory lists only the capabilities that all its handles have. For the file store, SHARED depends on an option.

@@ -36,11 +36,23 @@ impl Run for Completions {
 
 /// Adds the keys of the store to the completions. `compgen -W` would execute a key such as `$(rm file)`.
 const BASH_KEYS: &str = r#"
+_kvdb_command() {
+    local words i
+    read -ra words <<< "${COMP_LINE:-${COMP_WORDS[*]}}"
+    for ((i = 1; i < ${#words[@]}; i++)); do
+        case ${words[i]} in
+            --store | --domain | --timeout) ((i++)) ;;
+            -*) ;;
+            *) echo "${words[i]}"; return ;;
+        esac
+    done
+}
 _kvdb_keys() {
     _kvdb "$@"
     local current="${COMP_WORDS[COMP_CWORD]}" key
     case " ${COMP_WORDS[*]:1:COMP_CWORD-1} " in
         *" get "* | *" put "* | *" edit "* | *" del "* | *" history "* | *" watch "* | *" wait "*) ;;
+        *" ls "* | *" list "* | *" tree "* | *" cp "* | *" mv "*) [[ $(_kvdb_command) =~ ^(ls|list|tree|cp|mv)$ ]] || return ;;
         *) return ;;
     esac
     [[ $current == -* ]] && return
@@ -76,13 +88,14 @@ function __kvdb_keys
     kvdb $options --timeout 1s ls --keys 2>/dev/null
 end
 complete -c kvdb -n "__fish_seen_subcommand_from get put edit del history watch wait" -f -a "(__kvdb_keys)"
+complete -c kvdb -n "__fish_kvdb_using_subcommand ls list tree cp mv" -f -a "(__kvdb_keys)"
 "#;
 
 /// Completes each key argument with the function in [`ZSH_KEYS`], which is inserted after the first line, `#compdef`.
 fn zsh_with_keys(script: &str) -> String {
     let mut text = String::with_capacity(script.len() + ZSH_KEYS.len());
     for (number, line) in script.lines().enumerate() {
-        let is_key = line.starts_with("':key") || line.starts_with("'::key");
+        let is_key = ["':key", "'::key", "'::directory", "':from:", "':to:"].iter().any(|name| line.starts_with(name));
         text.push_str(&if is_key { line.replace(":_default'", ":_kvdb_keys'") } else { line.to_owned() });
         text.push('\n');
         if number == 0 {
@@ -95,16 +108,16 @@ fn zsh_with_keys(script: &str) -> String {
 const ZSH_KEYS: &str = r#"
 _kvdb_keys() {
     # `words` no longer has the options before the subcommand.
-    local -a typed options keys
+    local -a typed flags keys
     typed=("${(@Q)${(z)LBUFFER}}")
     local -i i
     for ((i = 2; i <= $#typed; i++)); do
         case $typed[i] in
-            (--store|--domain) options+=("$typed[i]" "$typed[i+1]") ;;
-            (--store=*|--domain=*) options+=("$typed[i]") ;;
+            (--store|--domain) flags+=("$typed[i]" "$typed[i+1]") ;;
+            (--store=*|--domain=*) flags+=("$typed[i]") ;;
         esac
     done
-    keys=("${(@f)$(kvdb $options --timeout 1s ls --keys 2>/dev/null)}")
+    keys=("${(@f)$(kvdb $flags --timeout 1s ls --keys 2>/dev/null)}")
     compadd -a keys
 }
 "#;

@@ -5,6 +5,7 @@ use serde_json::json;
 use tokio::sync::watch;
 
 use super::Run;
+use crate::empty_directory;
 use crate::failure::Failure;
 use crate::key;
 use crate::output::{count_keys, note};
@@ -70,6 +71,9 @@ impl Keys {
                 bar.finish_and_clear();
                 if signals.received {
                     note(&format!("interrupted{}; run the same command again to continue", state(*last.borrow())));
+                }
+                if self.tree && matches!(&result, Err(Failure::Store(error)) if *error == ErrorKind::NotFound) {
+                    empty_directory::explain(&context, &[kv], &self.from, "leave out --tree").await;
                 }
                 let result = result?;
                 if let Some(hint) = self.slash_hint() {

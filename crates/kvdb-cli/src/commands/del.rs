@@ -7,12 +7,15 @@ use super::Run;
 use super::get::{directory_hint, not_found};
 use crate::child::Fenced;
 use crate::dry_run::{Change, DryRun};
+use crate::empty_directory;
 use crate::failure::Failure;
 use crate::key;
-use crate::output::{self, Output, count_keys};
+use crate::output::{self, count_keys};
 use crate::slashes::Subject;
 use crate::store::{Context, ForeignData, describe};
 use crate::terminal::confirm;
+
+const USE_DEL: &str = "`kvdb del` without --tree deletes that one key";
 
 /// Delete a key, a directory, or everything
 #[derive(Debug, Args)]
@@ -65,7 +68,7 @@ impl Run for Del {
                 // With `trim_slashes`, `/` is the whole domain, too.
                 self.refuse_whole_domain(&kv.info().stored_name(key))?;
                 if self.dry_run {
-                    return self.dry_run(kv, key, out).await;
+                    return self.dry_run(&context, kv, key).await;
                 }
                 if self.tree || self.all {
                     if !self.yes {
@@ -75,6 +78,9 @@ impl Run for Del {
                         Some(fence) => kv.delete_tree(key).fenced_by(fence).await?,
                         None => kv.delete_tree(key).await?,
                     };
+                    if deleted == 0 {
+                        empty_directory::explain(&context, &[kv], key, USE_DEL).await;
+                    }
                     return out.print(
                         || json!({ "deleted": deleted, "removed": deleted }),
                         || format!("deleted {}", count_keys(deleted)),
@@ -121,14 +127,17 @@ impl Del {
         confirm(&action, "add --yes to do it, or --dry-run to see the keys")
     }
 
-    async fn dry_run(&self, kv: &Handle, key: &str, out: Output) -> Result<(), Failure> {
-        let mut dry_run = DryRun::new(out);
+    async fn dry_run(&self, context: &Context, kv: &Handle, key: &str) -> Result<(), Failure> {
+        let mut dry_run = DryRun::new(context.out);
         if self.tree || self.all {
             let mut options = ListOptions::default();
             options.keys_only = true;
             let mut pages = kv.list_opts(Target::Tree(key), options).await?;
             while let Some(page) = pages.next().await {
                 page?.names.iter().try_for_each(|name| dry_run.change(Change::Delete, name))?;
+            }
+            if dry_run.is_empty() {
+                empty_directory::explain(context, &[kv], key, USE_DEL).await;
             }
         } else if let Some(pair) = kv.get(key).await? {
             dry_run.change(Change::Delete, &pair.key)?;

@@ -5,6 +5,7 @@ use serde_json::json;
 use super::Run;
 use crate::demo;
 use crate::failure::{Failure, error_json};
+use crate::layout::wrap;
 use crate::output::print_error;
 use crate::store::{self, Context, MissingFile};
 
@@ -38,20 +39,20 @@ impl Run for Demo {
             format!("redb:{}", path.to_string_lossy().replace('%', "%25").replace('?', "%3F"))
         };
         if !context.out.is_json() {
-            context.out.line(&format!("kvdb demo on {}", store::parse(&uri)?))?;
+            context.out.line(&wrap(&format!("kvdb demo on {}", store::parse(&uri)?), 2))?;
         }
         let options = context.options(&uri)?;
         let open = || kvdb::connect_with(&uri, options.clone());
         let report = demo::run(open, &mut |line| {
             context.out.print(
                 || json!({ "promise": line.promise, "outcome": line.verdict.name(), "proof": line.proof }),
-                || line.to_string(),
+                || wrap(&line.to_string(), line.to_string().len() - line.proof.len()),
             )
         })
         .await?;
         let code = report.exit_code();
         if !context.out.is_json() {
-            context.out.line(&report.summary())?;
+            context.out.line(&wrap(&report.summary(), 2))?;
         } else if code != 0 {
             print_error(&error_json("Demo", &report.summary(), None, Retry::Never).to_string());
         }

@@ -4,6 +4,7 @@ use kvdb::recipes::{Diff as Comparison, Difference};
 use serde_json::{Value, json};
 
 use super::Run;
+use crate::empty_directory::{self, USE_GET};
 use crate::failure::Failure;
 use crate::files::remark_if_ignored;
 use crate::key;
@@ -52,9 +53,13 @@ impl Run for Diff {
         let foreign_in_first = ForeignData::at(&context, &self.first)?;
         let foreign_in_second = ForeignData::at(&context, &self.second)?;
         let diff = async |first: &Handle, second: &Handle, out| {
-            let is_same = self.diff(first, second, out).await?;
-            foreign_in_first.note_if_hidden(first, &self.prefix).await;
-            foreign_in_second.note_if_hidden(second, &self.prefix).await;
+            let mut comparison = Comparison::new(first, second, &self.prefix)?;
+            let is_same = self.diff(&mut comparison, out).await?;
+            let first_hides = foreign_in_first.note_if_hidden(first, &self.prefix).await;
+            let second_hides = foreign_in_second.note_if_hidden(second, &self.prefix).await;
+            if comparison.compared() == 0 && !first_hides && !second_hides {
+                empty_directory::explain(&context, &[first, second], &self.prefix, USE_GET).await;
+            }
             if is_same { Ok(()) } else { Err(Failure::Exit(1)) }
         };
         context
@@ -65,8 +70,7 @@ impl Run for Diff {
 
 impl Diff {
     /// Prints the differences. Returns whether there were none.
-    async fn diff(&self, first: &Handle, second: &Handle, out: Output) -> Result<bool, Failure> {
-        let mut comparison = Comparison::new(first, second, &self.prefix)?;
+    async fn diff(&self, comparison: &mut Comparison<'_>, out: Output) -> Result<bool, Failure> {
         let mut same = true;
         while let Some(difference) = comparison.next().await? {
             same = false;

@@ -1,15 +1,16 @@
-use std::io::Write as _;
+use std::io::{IsTerminal as _, Write as _, stderr, stdin};
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 
 use clap::Args;
 use kvdb::prelude::*;
+use serde_json::value::RawValue;
 
 use super::Run;
 use crate::failure::Failure;
 use crate::key;
-use crate::output::{note, pair_json};
+use crate::output::{note, pair_json, print_error};
 use crate::signals::Signals;
 use crate::slashes::Subject;
 use crate::store::{Context, close};
@@ -24,6 +25,9 @@ Examples:
 Opens the value in $VISUAL, $EDITOR or vi, and writes it if it has changed. A key that does not exist is created. The store \
 is not open in the meantime, so others can use a file store. If somebody else changes the key, nothing is written: exit \
 code 4, and your text stays in a file. The lease of the key is kept.
+
+If the value was a JSON object or array and your text is not valid JSON, you can edit it again or save it as it is. This \
+question is asked only at a terminal, and not with --json.
 
 Most editors add a line break at the end. It is removed if the value had none before.")]
 pub(crate) struct Edit {
@@ -60,18 +64,17 @@ impl Run for Edit {
             signal_hook::flag::register(signal_hook::consts::SIGINT, Arc::default())
                 .map_err(|error| Failure::Io("cannot listen for signals".to_owned(), error))?;
         }
-        if let Err(failure) = run_editor(&path) {
-            if std::fs::read(&path).is_ok_and(|text| text != old)
-                && let Ok(path) = path.keep()
-            {
-                note(&format!("your text is in {}", path.display()));
+        let new = match edit(&path, &old, &context).await {
+            Ok(new) => new,
+            Err(failure) => {
+                if std::fs::read(&path).is_ok_and(|text| text != old)
+                    && let Ok(path) = path.keep()
+                {
+                    note(&format!("your text is in {}", path.display()));
+                }
+                return Err(failure);
             }
-            return Err(failure);
-        }
-        let mut new = std::fs::read(&path).map_err(|error| Failure::Io("cannot read the edited file".into(), error))?;
-        if !old.ends_with(b"\n") && new.ends_with(b"\n") {
-            new.pop();
-        }
+        };
         if new == old {
             note("not changed");
             return Ok(());
@@ -104,6 +107,45 @@ impl Edit {
         }
         let written = put.await;
         close(&kv, written.map_err(Failure::from)).await
+    }
+}
+
+/// Runs the editor until the user has a text to save, and returns that text.
+async fn edit(path: &Path, old: &[u8], context: &Context) -> Result<Vec<u8>, Failure> {
+    let may_ask = !context.out.is_json() && stdin().is_terminal() && stderr().is_terminal();
+    let expects_json = may_ask && parse_json(old).is_ok_and(|json| json.get().starts_with(['{', '[']));
+    loop {
+        run_editor(path)?;
+        let mut new = std::fs::read(path).map_err(|error| Failure::Io("cannot read the edited file".into(), error))?;
+        if !old.ends_with(b"\n") && new.ends_with(b"\n") {
+            new.pop();
+        }
+        if expects_json && let Err(error) = parse_json(&new) {
+            let mut ctrl_c = Signals::for_ctrl_c()?;
+            note(&format!("the value is no longer valid JSON: {error}"));
+            if ctrl_c.interrupt(wants_to_edit_again()).await.inspect_err(|_| print_error(""))? {
+                continue;
+            }
+        }
+        return Ok(new);
+    }
+}
+
+fn parse_json(text: &[u8]) -> serde_json::Result<&RawValue> {
+    serde_json::from_slice(text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text))
+}
+
+async fn wants_to_edit_again() -> Result<bool, Failure> {
+    loop {
+        let _ = write!(stderr(), "Edit again, or save it as it is? Ctrl-C writes nothing. [E/s] ");
+        let Ok(Some(Ok(answer))) = tokio::task::spawn_blocking(|| stdin().lines().next()).await else {
+            return Err(Failure::Refused { kind: "NotConfirmed", message: "nothing was written".to_owned() });
+        };
+        match answer.trim().to_lowercase().as_str() {
+            "" | "e" | "edit" => return Ok(true),
+            "s" | "save" => return Ok(false),
+            _ => {}
+        }
     }
 }
 

@@ -7,11 +7,12 @@ use kvdb::prelude::*;
 use serde_json::json;
 
 use super::Run;
+use crate::empty_directory::{self, HINT_TIMEOUT, USE_GET};
 use crate::failure::Failure;
 use crate::files::{Leased, Staging, remark_if_ignored, shown, write_file, write_stdout, write_tree};
 use crate::formats::{Format, Writer};
 use crate::key;
-use crate::output::{Output, count_keys, note};
+use crate::output::{count_keys, note};
 use crate::signals::Signals;
 use crate::slashes::Subject;
 use crate::store::{Context, ForeignData, file_of};
@@ -113,13 +114,13 @@ pub(super) async fn write(
     let foreign = ForeignData::new(&context)?;
     let file = file_of(context.uri());
     context
-        .with_store(async |kv, out| {
+        .with_store(async |kv, _| {
             let mut leased = Leased::new(skip_leased);
             let mut staging = Staging::new(force);
             if let Some(file) = &file {
                 staging.protect(file);
             }
-            let writing = write_to(kv, &prefixes, &destination, staging, &foreign, &mut leased, out);
+            let writing = write_to(kv, &prefixes, &destination, staging, &foreign, &mut leased, &context);
             Signals::listen()?.interrupt(writing).await?;
             // These two formats record which keys are leased, so `import` prints the note instead.
             let marks = matches!(
@@ -141,8 +142,9 @@ async fn write_to(
     staging: Staging,
     foreign: &ForeignData,
     leased: &mut Leased,
-    out: Output,
+    context: &Context,
 ) -> Result<(), Failure> {
+    let out = context.out;
     let snapshot = kv.snapshot(prefixes).await?;
     if kv.info().details.iter().any(|(name, _)| *name == details::FILTERED_LISTS) {
         note(
@@ -150,7 +152,13 @@ async fn write_to(
         );
     }
     for prefix in if prefixes.is_empty() { &[""] } else { prefixes } {
-        foreign.note_if_hidden(&snapshot, prefix).await;
+        if !foreign.note_if_hidden(&snapshot, prefix).await
+            && empty_directory::is_explained(context, prefix)
+            && let Ok(Ok(names)) = tokio::time::timeout(HINT_TIMEOUT, snapshot.list(prefix).limit(1).names()).await
+            && names.is_empty()
+        {
+            empty_directory::explain(context, &[kv], prefix, USE_GET).await;
+        }
     }
     let (path, (keys, bytes)) = match destination {
         Destination::Stdout(writer) => return write_stdout(&snapshot, *writer, leased, out).await,

@@ -5,6 +5,7 @@ use kvdb::{ListOptions, Target};
 use serde_json::json;
 
 use super::Run;
+use crate::empty_directory::{self, USE_GET};
 use crate::failure::Failure;
 use crate::store::Context;
 use crate::{key, output};
@@ -53,7 +54,9 @@ impl Run for Find {
                 let mut options = ListOptions::default();
                 options.keys_only = value.is_none();
                 let (mut pages, mut is_found) = (kv.list_opts(Target::Tree(&self.directory), options).await?, false);
+                let mut is_empty = true;
                 while let Some(page) = pages.next().await.transpose()? {
+                    is_empty &= page.names.is_empty() && page.pairs.is_empty();
                     for name in page.names.iter().filter(|name| has_name(name)) {
                         is_found = true;
                         out.print(|| json!({ "key": key::shown(name) }), || out.key(name))?;
@@ -62,6 +65,9 @@ impl Run for Find {
                         is_found = true;
                         out.print(|| output::pair_json(pair), || out.pair(pair))?;
                     }
+                }
+                if is_empty {
+                    empty_directory::explain(&context, &[kv], &self.directory, USE_GET).await;
                 }
                 if is_found { Ok(()) } else { Err(Failure::Exit(3)) }
             })

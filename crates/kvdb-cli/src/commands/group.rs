@@ -50,6 +50,7 @@ Exits with the code of the command. Signals reach the command as they would with
 is killed, the command gets TERM, and KILL 5 seconds later.")]
     Join(Join),
     /// Print the members: id, revision at which it joined, data
+    #[command(visible_alias = "ls")]
     List(GroupName),
     /// Print the ids of the members, now and after every change, until Ctrl-C
     #[command(after_help = "\

@@ -44,6 +44,7 @@ enum Action {
     /// End a lease and delete its keys
     Revoke { id: LeaseId },
     /// List the leases that have keys, with their numbers of keys
+    #[command(visible_alias = "ls")]
     List,
     /// Print the remaining time of a lease, and its keys
     Info { id: LeaseId },

@@ -4,6 +4,7 @@ use kvdb::{ListOptions, ListPage};
 use serde_json::json;
 
 use super::Run;
+use crate::empty_directory::{self, USE_GET};
 use crate::failure::Failure;
 use crate::key;
 use crate::output::{self, Output, note};
@@ -12,7 +13,9 @@ use crate::store::{Context, ForeignData};
 
 /// List the keys below a directory with their values
 #[derive(Debug, Args)]
-#[command(after_help = "\
+#[command(
+    visible_alias = "list",
+    after_help = "\
 Examples:
   kvdb ls                  all keys, each with a tab and its value
   kvdb ls --prefix vol-    the keys that begin with `vol-`
@@ -20,7 +23,8 @@ Examples:
   kvdb ls config --long    also revision, version, size and lease
   kvdb ls config --json    one document per line
 
-A directory without keys is not an error.")]
+A directory without keys is not an error."
+)]
 pub(crate) struct Ls {
     /// The directory; with --prefix, the text [default: all keys]
     #[arg(default_value = "", hide_default_value = true, value_parser = key::parse)]
@@ -69,6 +73,8 @@ impl Run for Ls {
                     && let Some(advice) = foreign.advice(self.target()).await
                 {
                     note(&advice);
+                } else if count == 0 && !self.prefix && self.limit != Some(0) {
+                    empty_directory::explain(&context, &[kv], &self.directory, USE_GET).await;
                 }
                 Ok(())
             })

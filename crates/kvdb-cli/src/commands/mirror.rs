@@ -11,6 +11,7 @@ use tokio::sync::mpsc;
 use super::Run;
 use super::lock::this_process;
 use crate::dry_run::DryRun;
+use crate::empty_directory::{self, USE_GET};
 use crate::failure::Failure;
 use crate::files::Leased;
 use crate::output::Output;
@@ -122,18 +123,27 @@ impl Run for Mirror {
         let stores = (self.from.as_str(), self.to.as_str());
         let foreign = ForeignData::at(&context, &self.from)?;
         let mirror = async |from: &Handle, to: &Handle, out| {
-            foreign.note_if_hidden(from, &self.prefix).await;
-            self.mirror(from, to, out).await
+            let has_hint = foreign.note_if_hidden(from, &self.prefix).await;
+            if self.dry_run {
+                empty_directory::explain_key(&context, from, &self.prefix, USE_GET).await;
+                return self.dry_run(from, to, out).await;
+            }
+            let explain = async { empty_directory::explain(&context, &[from], &self.prefix, USE_GET).await };
+            self.mirror(from, to, out, Some(explain).filter(|_| !has_hint)).await
         };
         context.with_two_stores(stores, mirror).await
     }
 }
 
 impl Mirror {
-    async fn mirror(&self, from: &Handle, to: &Handle, out: Output) -> Result<(), Failure> {
-        if self.dry_run {
-            return self.dry_run(from, to, out).await;
-        }
+    /// Runs the mirror, and `if_empty` once a comparison has counted no keys in the source.
+    async fn mirror(
+        &self,
+        from: &Handle,
+        to: &Handle,
+        out: Output,
+        mut if_empty: Option<impl Future>,
+    ) -> Result<(), Failure> {
         // Signals are caught only from here on. An earlier signal ends the process directly.
         let mut signals = Signals::listen()?;
         let (send, mut steps) = mpsc::unbounded_channel();
@@ -143,16 +153,23 @@ impl Mirror {
         };
         let mut running = std::pin::pin!(outage::outlast(if self.once { Duration::ZERO } else { Duration::MAX }, run));
         let mut report = Report { bar: progress_bar(None, "keys"), last: MirrorProgress::default() };
+        let mut on_step = async |step: MirrorProgress| {
+            if let Some(explain) = if_empty.take_if(|_| step.total == Some(0)) {
+                report.bar.finish_and_clear();
+                explain.await;
+            }
+            report.step(step, out)
+        };
         let ended = loop {
             tokio::select! {
                 biased;
                 signal = signals.next() => break Err(signal),
-                Some(step) = steps.recv() => report.step(step, out)?,
+                Some(step) = steps.recv() => on_step(step).await?,
                 ended = &mut running => break Ok(ended),
             }
         };
         while let Ok(step) = steps.try_recv() {
-            report.step(step, out)?;
+            on_step(step).await?;
         }
         report.bar.finish_and_clear();
         if !matches!(ended, Ok(Err(_))) {

@@ -8,6 +8,7 @@ use kvdb::prelude::*;
 use serde_json::json;
 
 use super::Run;
+use crate::empty_directory::{self, USE_GET};
 use crate::failure::Failure;
 use crate::files::{Item, Spool};
 use crate::key;
@@ -53,8 +54,13 @@ impl Run for Tree {
                 let prefix = key::directory(&kv.info().stored_name(&self.directory));
                 let mut drawing = Drawing::new(prefix, self.depth.unwrap_or(LEVELS), out);
                 let mut pages = kv.list_opts(Target::Tree(&self.directory), ListOptions::default()).await?;
+                let mut is_empty = true;
                 while let Some(page) = pages.next().await.transpose()? {
+                    is_empty &= page.pairs.is_empty();
                     page.pairs.iter().for_each(|pair| drawing.add(pair));
+                }
+                if is_empty {
+                    empty_directory::explain(&context, &[kv], &self.directory, USE_GET).await;
                 }
                 Ok(drawing)
             })

@@ -12,6 +12,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::Run;
 use crate::child::Variables;
+use crate::empty_directory::{self, HINT_TIMEOUT};
 use crate::failure::Failure;
 use crate::job::{Grace, Job, JobOptions, SelfHealing};
 use crate::output::{self, Output, note};
@@ -73,9 +74,6 @@ pub(crate) struct Watch {
 /// The longest value in KVDB_VALUE. Linux allows 128 KiB for one variable, including its name.
 const VARIABLE_BYTES: usize = 100 << 10;
 
-/// The maximum time that the check for the directory hint may delay a command when the server is slow.
-const HINT_TIMEOUT: Duration = Duration::from_millis(500);
-
 impl Run for Watch {
     const OUTLASTS_OUTAGES: bool = true;
 
@@ -126,7 +124,9 @@ impl Watch {
         let changes =
             outage::outlast(outage::start_limit(context), async || Ok(kv.watch_opts(target, options.clone()).await?))
                 .await?;
-        if !self.tree && !self.prefix {
+        if self.tree {
+            empty_directory::explain_key(context, kv, key, "`kvdb watch` without --tree watches the key itself").await;
+        } else if !self.prefix {
             note_directory(kv, key, context).await;
         }
         Ok(changes)
@@ -139,7 +139,11 @@ impl Watch {
             let next = match &burst {
                 Some(burst) if burst.due <= Instant::now() => None,
                 Some(burst) => timeout_at(burst.due, changes.next()).await.ok(),
-                None => Some(changes.next().await),
+                None => tokio::select! {
+                    biased;
+                    next = changes.next() => Some(next),
+                    Some(failure) = output::until_reader_ends() => return Err(failure),
+                },
             };
             let Some(next) = next else { return Ok(burst) };
             let Some(event) = next.transpose()? else { return Ok(None) };

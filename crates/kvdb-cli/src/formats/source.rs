@@ -132,6 +132,13 @@ pub(super) fn open(
         (size, rest) = (0, Box::new(MultiGzDecoder::new(Cursor::new(head).chain(rest))));
         head = head_of(&mut rest).map_err(|error| failed(packed, error))?;
     }
+    if head.starts_with(b"redb\x1a\n") {
+        let unpack = if packed { "unpack it, and " } else { "" };
+        return Err(Problem::Invalid(format!(
+            "it is a store's file, as `kvdb backup` writes it; {unpack}copy its keys with `kvdb --store redb:FILE snapshot | \
+             kvdb import -`"
+        )));
+    }
     let document = match format {
         Some(format) => format.is_document(),
         None if may_be_dump(&head) => false,

@@ -225,3 +225,44 @@ impl Drop for Running {
 pub(crate) fn pid(number: i32) -> Pid {
     Pid::from_raw(number).unwrap()
 }
+
+/// A command whose three streams are a pseudo-terminal.
+pub(crate) struct Screen {
+    terminal: File,
+    child: Child,
+}
+
+impl Screen {
+    pub(crate) fn start(mut command: Command, columns: u16) -> Self {
+        use rustix::termios::{Winsize, tcsetwinsize};
+        let (terminal, name) = open_terminal();
+        let open = || File::options().read(true).write(true).open(&name).unwrap();
+        command.stdin(open()).stdout(open()).stderr(open()).env("NO_COLOR", "1");
+        tcsetwinsize(open(), Winsize { ws_row: 24, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 }).unwrap();
+        Self { terminal, child: command.spawn().unwrap() }
+    }
+
+    /// Returns the output up to and including `text`, or up to the command's end.
+    pub(crate) fn read_until(&mut self, text: &str) -> String {
+        let mut shown = Vec::new();
+        let mut byte = [0];
+        while !shown.ends_with(text.as_bytes()) && self.terminal.read_exact(&mut byte).is_ok() {
+            shown.extend(byte);
+        }
+        String::from_utf8_lossy(&shown).replace("\r\n", "\n")
+    }
+
+    pub(crate) fn press(&mut self, keys: &str) {
+        self.terminal.write_all(keys.as_bytes()).unwrap();
+    }
+
+    pub(crate) fn interrupt(&self) {
+        kill_process(Pid::from_child(&self.child), Signal::INT).unwrap();
+    }
+
+    /// Waits for the command's end. `out` has the rest of what the terminal showed.
+    pub(crate) fn end(mut self) -> Ran {
+        let out = self.read_until("\0");
+        Ran { out, ..finish(self.child) }
+    }
+}

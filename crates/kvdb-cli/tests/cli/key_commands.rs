@@ -325,6 +325,19 @@ fn bash_completes_keys_and_does_not_execute_them() {
                   COMP_WORDS=(kvdb --store '\"redb:b.redb\"' get ''); COMP_CWORD=4; \
                   _kvdb_keys kvdb '' get; printf '%s\\n' \"${COMPREPLY[@]}\"";
     completes(script, "typed\n");
+
+    let after = |words: &str| {
+        format!(
+            "eval \"$(kvdb completions bash)\"; COMP_LINE='kvdb {words} oth'; COMP_WORDS=($COMP_LINE); \
+             COMP_CWORD=$((${{#COMP_WORDS[@]}} - 1)); _kvdb_keys kvdb oth x; echo \"${{COMPREPLY[@]}}\""
+        )
+    };
+    for words in ["ls", "list", "--timeout 9s tree", "cp", "mv queue"] {
+        completes(&after(words), "other\n");
+    }
+    for words in ["queue ls", "lock a -- cp"] {
+        completes(&after(words), "\n");
+    }
 }
 
 #[test]
@@ -332,7 +345,7 @@ fn zsh_and_fish_complete_keys_where_a_command_takes_one() {
     let kvdb = Kvdb::new();
     let zsh = kvdb.ok(&["completions", "zsh"]);
     assert!(zsh.starts_with("#compdef kvdb\n") && zsh.contains("\n_kvdb_keys() {"), "{zsh}");
-    for command in ["get", "put", "edit", "del", "history", "watch", "wait"] {
+    for command in ["get", "put", "edit", "del", "history", "watch", "wait", "ls", "tree", "cp", "mv"] {
         let (_, arguments) = zsh.split_once(&format!("({command})\n")).unwrap();
         assert!(arguments.split(";;").next().unwrap().contains(":_kvdb_keys'"), "{command}: {zsh}");
     }

@@ -17,7 +17,9 @@ mod deployments;
 mod diagnostics;
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 mod dns;
+mod edit_json;
 mod elect;
+mod empty_directories;
 mod env_files;
 // These tests use `/proc`, `flock` and `setsid`. On other systems `./test` reports them as skipped.
 #[cfg(target_os = "linux")]
@@ -52,6 +54,7 @@ mod shared_file_recovery;
 mod slashes;
 mod slow_replies;
 mod store_migration;
+mod tables;
 mod temp;
 mod txn;
 mod usage_hints;

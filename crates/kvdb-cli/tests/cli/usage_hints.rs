@@ -15,12 +15,11 @@ fn a_command_of_another_tool_suggests_ours() {
         ("GET a", "'get'"),
         ("rm a", "'del'"),
         ("cat a", "'get'"),
-        ("list", "'ls'"),
+        ("keys", "'ls'"),
         ("unlock a", "'locks break'"),
         ("leader a", "'elect'"),
         ("deleteall a", "'del --tree'"),
         ("users rm a", "'remove'"),
-        ("lease ls", "'list'"),
         ("copy a b", "'cp'"),
         ("del -r a", "'--tree'"),
         ("cp --recursive a b", "'--tree'"),
@@ -177,4 +176,37 @@ fn the_short_help_ends_after_the_options() {
         assert!(short.contains("--store") && !short.contains("Example"), "{short}");
         assert!(long.contains("Example") || command == "queue work ", "{long}");
     }
+}
+
+#[test]
+fn ls_and_list_are_interchangeable() {
+    let kvdb = Kvdb::new();
+    kvdb.ok(&["put", "web/a", "1"]);
+    for command in ["VERB web", "group VERB web", "lease VERB", "queue VERB mail", "users VERB"] {
+        let [ls, list] = ["ls", "list"].map(|verb| kvdb.run(&Vec::from_iter(command.replace("VERB", verb).split(' '))));
+        assert!(ls.code != 2 && ls.code == list.code && ls.out == list.out, "{ls:?} {list:?}");
+    }
+    assert_eq!(kvdb.run(&["locks", "ls"]).err, "kvdb: no lock is named `ls`; `kvdb locks` lists all\n");
+}
+
+#[test]
+fn errors_give_advice_for_the_cli() {
+    let kvdb = Kvdb::new();
+    kvdb.ok(&["put", "a", "1"]);
+    assert!(kvdb.fails(4, &["put", "a", "2", "--create"]).contains("without --create"));
+    assert!(kvdb.fails(3, &["put", "b", "2", "--update"]).contains("a plain `kvdb put`"));
+    assert!(!kvdb.fails(3, &["mv", "b", "c"]).contains("copy"));
+    assert!(kvdb.run_with(&["txn"], b"put a 1").err.ends_with("`kvdb txn --help`\n"));
+    for name in ["saved", "saved.json"] {
+        kvdb.ok(&["backup", name]);
+        assert!(kvdb.fails(1, &["import", name]).contains("--store redb:FILE snapshot"));
+    }
+}
+
+#[test]
+#[ignore = "needs: zookeeper; run: gate"]
+fn a_store_without_ttls_suggests_temp() {
+    let server = kvdb_servers::ZooKeeper::start(kvdb_servers::ZooKeeperSetup::default()).unwrap();
+    let err = Kvdb::new().fails(1, &["--store", &server.uri(), "put", "a", "1", "--ttl", "10s"]);
+    assert!(err.contains("`kvdb temp`") && !err.contains("kv.put"), "{err}");
 }

@@ -12,7 +12,7 @@ use super::Run;
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::store::{Context, MissingFile, has_option};
-pub(super) use table::{health_table, member_json, member_table, table};
+pub(super) use table::{health_table, member_json, member_table};
 
 /// List and change the members of a cluster
 #[derive(Debug, Args)]

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use comfy_table::{Table, presets};
 use kvdb::MemberInfo;
 use serde_json::{Value, json};
 
+use crate::layout::table;
 use crate::output::inline;
 
 pub(crate) fn member_table(members: &BTreeMap<u64, MemberInfo>) -> String {
@@ -59,18 +59,6 @@ pub(crate) fn member_json(member: &MemberInfo) -> Value {
         "version": replied.then_some(&member.version),
         "latency_ms": member.latency.map(|latency| latency.as_secs_f64() * 1000.0),
     })
-}
-
-/// Renders a table in the style that all commands share.
-pub(crate) fn table<const N: usize>(head: [&str; N], rows: impl Iterator<Item = [String; N]>) -> String {
-    let mut table = Table::new();
-    table.load_style(presets::UTF8_FULL_CONDENSED);
-    table.set_header(head);
-    for row in rows {
-        // Escape the cells first, so that the column widths are measured on the escaped text.
-        table.add_row(row.iter().map(|cell| crate::output::for_stdout(cell)));
-    }
-    table.trim_fmt()
 }
 
 fn name(member: &MemberInfo) -> &str {

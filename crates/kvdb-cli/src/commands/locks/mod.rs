@@ -9,8 +9,8 @@ use kvdb::recipes::{LockInspector, LockState};
 use serde_json::{Value, json};
 
 use super::Run;
-use super::cluster::table;
 use crate::failure::Failure;
+use crate::layout::table;
 use crate::output::{Output, brief, milliseconds, note, value_json};
 use crate::store::Context;
 use crate::terminal::confirm;
@@ -78,6 +78,9 @@ impl Run for Locks {
                         locks.iter().try_for_each(|lock| out.line(&lock_json(lock).to_string()))?
                     }
                     None if locks.is_empty() => note(&match self.name.as_deref().map(key::shown) {
+                        Some(name) if name == "ls" || name == "list" => {
+                            format!("no lock is named `{name}`; `kvdb locks` lists all")
+                        }
                         Some(name) => format!(
                             "no lock found that is named `{name}`; `kvdb locks` lists all: {}",
                             inspector.scope()

@@ -1,9 +1,8 @@
 //! Lays out the jobs of `kvdb queue ls`.
 
-use comfy_table::{Table, presets};
 use unicode_width::{UnicodeWidthChar as _, UnicodeWidthStr as _};
 
-use crate::commands::cluster::table;
+use crate::layout::{table, terminal_width};
 use crate::output::for_stdout;
 
 const HEAD: [&str; 6] = ["ID", "STATE", "DUE", "ATTEMPTS", "REASON", "VALUE"];
@@ -23,10 +22,7 @@ pub(super) fn details(row: Row) -> String {
 
 /// Returns a table of jobs. On a terminal, their reasons and values are shortened to its width.
 pub(super) fn fitted(rows: impl Iterator<Item = Row>) -> String {
-    let terminal = rustix::termios::tcgetwinsize(std::io::stdout()).map_or(0, |size| usize::from(size.ws_col));
-    if terminal == 0 {
-        return table(HEAD, rows);
-    }
+    let Some(terminal) = terminal_width() else { return table(HEAD, rows) };
     let mut rows: Vec<Row> = rows.map(|row| row.map(|cell| for_stdout(&cell).into_owned())).collect();
     let mut widths = HEAD.map(str::len);
     for row in &rows {
@@ -36,6 +32,10 @@ pub(super) fn fitted(rows: impl Iterator<Item = Row>) -> String {
     let free = terminal.saturating_sub(fixed.iter().sum());
     let has_borders = free >= BORDERS + LEAST_ROOM.min(reasons + values);
     let room = free.saturating_sub(if has_borders { BORDERS } else { HEAD.len() - 1 });
+    // In this case, each field gets its own line.
+    if room < "REASON".len() + "VALUE".len() {
+        return table(HEAD, rows.into_iter());
+    }
     let values = values.min(room.saturating_sub(reasons).max(room / 3)).max("VALUE".len());
     let reasons = room.saturating_sub(values).max("REASON".len());
     for [.., reason, value] in &mut rows {
@@ -43,15 +43,7 @@ pub(super) fn fitted(rows: impl Iterator<Item = Row>) -> String {
         shorten(reason, reasons, reasons / 2);
         shorten(value, values, 0);
     }
-    if has_borders {
-        return table(HEAD, rows.into_iter());
-    }
-    let mut table = Table::new();
-    table.load_style(presets::NOTHING).set_header(HEAD).add_rows(rows);
-    for column in table.column_iter_mut() {
-        column.set_padding((0, 1));
-    }
-    table.trim_fmt()
+    table(HEAD, rows.into_iter())
 }
 
 /// Shortens a text to `width` columns, of which `tail` come from its end.

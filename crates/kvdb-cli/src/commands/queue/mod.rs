@@ -17,11 +17,11 @@ use serde_json::json;
 
 use self::jobs::{List, rfc3339};
 use super::Run;
-use super::cluster::table;
 use super::lock::this_process;
 use crate::child::{self, Variables};
 use crate::failure::Failure;
 use crate::job::{self, Grace, JobOptions};
+use crate::layout::table;
 use crate::output::{self, Output, note};
 use crate::signals::{self, Signals};
 use crate::store::{Context, MissingFile, describe};
@@ -85,6 +85,7 @@ enum Action {
         name: String,
     },
     /// List jobs with their states, due times, attempts and last failures, in the order in which they are due
+    #[command(visible_alias = "list")]
     Ls(List),
     /// Run retrying or scheduled jobs now, and put dead jobs back into the queue
     Retry(Chosen),

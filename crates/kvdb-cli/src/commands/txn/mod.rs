@@ -80,6 +80,10 @@ fn cannot_read(error: std::io::Error) -> Failure {
     Failure::Io("cannot read stdin".to_owned(), error)
 }
 
+fn wrong_syntax(problem: String) -> Failure {
+    Failure::Usage(problem + "; for the syntax, see `kvdb txn --help`")
+}
+
 /// Reads the whole form from a file or a pipe.
 fn read() -> Result<Transaction, Failure> {
     let too_long =
@@ -88,7 +92,7 @@ fn read() -> Result<Transaction, Failure> {
     let mut form = Form::default();
     input::text(bytes)
         .and_then(|text| text.lines().try_for_each(|line| form.line(line.as_bytes())))
-        .map_err(Failure::Usage)?;
+        .map_err(wrong_syntax)?;
     Ok(form.finish())
 }
 
@@ -98,7 +102,7 @@ fn ask() -> Result<Transaction, Failure> {
     print_error(form.prompt());
     for line in std::io::stdin().lock().split(b'\n') {
         let part = form.part();
-        form.line(&line.map_err(cannot_read)?).map_err(Failure::Usage)?;
+        form.line(&line.map_err(cannot_read)?).map_err(wrong_syntax)?;
         if form.is_complete() {
             break;
         }

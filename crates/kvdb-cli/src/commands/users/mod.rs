@@ -8,9 +8,10 @@ use kvdb::{AdminReply, AdminRequest, PermissionType, UserGrant};
 use serde_json::json;
 
 use super::Run;
-use super::cluster::{table, unexpected};
+use super::cluster::unexpected;
 use crate::failure::Failure;
 use crate::key;
+use crate::layout::table;
 use crate::output::{Output, inline};
 use crate::store::{Context, MissingFile};
 
@@ -49,6 +50,7 @@ and line breaks and blank lines at the end of a file or stdin are removed.")]
     /// Print all users and their permissions in the domain
     #[command(after_help = "\
 Permissions that do not apply to a whole directory, such as those of `etcdctl` for a single key, are not listed.")]
+    #[command(visible_alias = "ls")]
     List,
     /// Remove a user and its permissions; exits with 3 if it does not exist
     Remove { name: String },
