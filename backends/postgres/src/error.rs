@@ -15,7 +15,7 @@ use crate::tls::TOO_OLD;
 const INCOMPLETE: &str = "the store is incomplete";
 
 /// Follows such a message. Neither waiting nor restoring helps a test database that was created without its rows.
-const SEE_REPAIRS: &str = "; for other causes, such as a test database with empty tables, see \"Repairing an incomplete store\" in docs/stores/postgres.md";
+const SEE_REPAIRS: &str = "; for other causes, such as a test database with empty tables, see \"Repairing an incomplete store\" in docs/postgres_restores.md";
 
 /// Converts a login error. `has_options` is true if the login sent session settings in `options`.
 pub(crate) fn login_error(source: tokio_postgres::Error, has_options: bool) -> Error {

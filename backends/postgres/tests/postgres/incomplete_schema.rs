@@ -181,8 +181,8 @@ async fn no_call_reads_or_writes_truncated_tables_until_they_are_reloaded() {
 #[ignore = "needs: postgres; run: gate"]
 async fn the_error_of_a_truncated_store_names_the_section_whose_cure_works() {
     const SECTION: &str = "Repairing an incomplete store";
-    let page = include_str!("../../../../docs/stores/postgres.md");
-    let repairs = page.split_once(&format!("### {SECTION}\n")).unwrap().1;
+    let page = include_str!("../../../../docs/postgres_restores.md");
+    let repairs = page.split_once(&format!("## {SECTION}\n")).unwrap().1;
     let cure = repairs.split('`').find(|code| code.starts_with("DROP SCHEMA")).unwrap();
     for is_migrated in [true, false] {
         let config = owner();

@@ -182,15 +182,15 @@ async fn long_restore_into_a_new_database_in_one_transaction() {
     restore_beside_clients(script, Errors::AlsoMissing).await;
 }
 
-/// Returns the script with which the store's page restores only the rows.
+/// Returns the script with which the manual restores only the rows.
 fn steps_of_the_manual() -> String {
     format!("DATABASE_URL=shop\n{}", first_block("Restoring only the rows"))
 }
 
-/// Returns the first shell block in a section of the store's page.
+/// Returns the first shell block in a section of the manual.
 fn first_block(heading: &str) -> &'static str {
-    let page = include_str!("../../../../docs/stores/postgres.md");
-    let section = page.split_once(&format!("### {heading}\n")).unwrap().1;
+    let page = include_str!("../../../../docs/postgres_restores.md");
+    let section = page.split_once(&format!("## {heading}\n")).unwrap().1;
     section.split_once("```sh\n").unwrap().1.split("```").next().unwrap()
 }
 

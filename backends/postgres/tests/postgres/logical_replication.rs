@@ -314,8 +314,8 @@ async fn a_watch_that_is_ahead_of_the_copy_ends_and_changes_nothing() {
 
 /// Returns the shell blocks of the page's section on moving a store.
 fn steps_of_the_manual() -> Vec<String> {
-    let page = include_str!("../../../../docs/stores/postgres.md");
-    let section = page.split("### Moving by logical replication").nth(1).unwrap().split("\n#").next().unwrap();
+    let page = include_str!("../../../../docs/postgres_restores.md");
+    let section = page.split("## Moving by logical replication").nth(1).unwrap().split("\n#").next().unwrap();
     let blocks = section.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next());
     blocks.map(|block| format!("OLD=blue NEW=green\n{block}")).collect()
 }
