@@ -56,11 +56,21 @@ pub mod blocking {}
 
 #[cfg_attr(any(doc, doctest), doc = page!("recipes.md"))]
 ///
-/// In the reference: [`Election`], [`Membership`], [`Once`], [`live_value`](crate::Handle::live_value),
+/// In the reference: [`Election`], [`Membership`], [`live_value`](crate::Handle::live_value),
 /// [`watch_value`](crate::Handle::watch_value), [`watch_prefix`], [`KeptLease`], [`PersistentLease`], [`TempKey`], [`RwLock`],
-/// [`Semaphore`], [`KvdbExt::run_transaction`], [`wait_for`], [`LockManager`], [`Mirror`], [`Diff`], [`CallbackWatch`],
+/// [`Semaphore`], [`KvdbExt::run_transaction`], [`wait_for`], [`LockManager`], [`Diff`], [`CallbackWatch`],
 /// [`UpdatesCollector`], [`Handle`], [`Engine`].
 pub mod recipes {}
+
+#[cfg_attr(any(doc, doctest), doc = page!("periodic_jobs.md"))]
+///
+/// In the reference: [`Once`], [`OnceTurn`], [`OnceOutcome`].
+pub mod periodic_jobs {}
+
+#[cfg_attr(any(doc, doctest), doc = page!("mirrors.md"))]
+///
+/// In the reference: [`Mirror`], [`Diff`].
+pub mod mirrors {}
 
 #[cfg_attr(any(doc, doctest), doc = page!("queues.md"))]
 ///
@@ -110,6 +120,9 @@ pub mod import_and_export {}
 
 #[cfg_attr(any(doc, doctest), doc = page!("moving_and_restoring.md"))]
 pub mod moving_and_restoring {}
+
+#[cfg_attr(any(doc, doctest), doc = page!("postgres_restores.md"))]
+pub mod postgres_restores {}
 
 #[cfg_attr(any(doc, doctest), doc = page!("ui.md"))]
 pub mod ui {}

@@ -45,7 +45,8 @@ make in TO are only noticed by a comparison, which can delete them. Use --dry-ru
 
 Without --delete, the command refuses to start if FROM is empty, or if a comparison would delete or overwrite keys that others \
 wrote to TO before its first run or since it last copied a key. Keys that others write to TO are no longer protected \
-once the mirror has copied another key, which it does without a check while it runs and when it resumes.
+once the mirror has copied another key, which it does without a check while it runs and when it resumes. A key that another \
+client writes during a comparison can also be deleted without --delete.
 
 Only one mirror at a time can write to TO. Another one waits for a short time and exits with 5. After a crash, the next \
 mirror can start within a few seconds. Ctrl-C is safe at any time: exit code 0, or 130 with --once.

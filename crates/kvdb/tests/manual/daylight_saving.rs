@@ -1,5 +1,5 @@
-//! Checks what `docs/recipes.md` says about `cron` schedules when daylight saving time skips or repeats an hour. The
-//! tests run in simulated time.
+//! Checks what `docs/periodic_jobs.md` says about `cron` schedules when daylight saving time skips or repeats an hour.
+//! The tests run in simulated time.
 
 use std::future::ready;
 use std::time::{Duration, SystemTime};

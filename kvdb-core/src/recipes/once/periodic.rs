@@ -38,7 +38,7 @@ impl Once {
     ///
     /// `next_tick` must return the first tick after the time it is given, or `None` if there are no more ticks. Its
     /// result must depend only on that argument. Each tick starts a period that lasts until the next tick. See
-    /// `kvdb::guide::recipes` for an example that uses a cron expression with a time zone.
+    /// `kvdb::guide::periodic_jobs` for an example that uses a cron expression with a time zone.
     ///
     /// If the job has no record yet, it waits for its first tick. Deploying a schedule that moves a tick into the past
     /// doesn't trigger a run, unless the same schedule was already deployed before that tick and then rolled back.

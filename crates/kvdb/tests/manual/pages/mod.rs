@@ -2,6 +2,7 @@
 //! of one example, and tests what the page says about it.
 #![allow(clippy::print_stdout, clippy::unused_async, reason = "the examples leave the app's work out")]
 
+mod periodic_jobs;
 mod programs;
 mod queues;
 mod readme;
@@ -50,6 +51,7 @@ fn unformatted(code: &str) -> String {
 fn each_example_without_a_main_has_a_test() {
     let tests = [
         include_str!("../failover.rs"),
+        include_str!("periodic_jobs.rs"),
         include_str!("queues.rs"),
         include_str!("readme.rs"),
         include_str!("recipes.rs"),
