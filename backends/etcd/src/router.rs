@@ -66,6 +66,9 @@ const WATCHES: usize = 64;
 /// How long a member's lookup may delay the next member, once another lookup has taken longer than `dial_timeout`.
 const LOOKUP_HEAD_START: Duration = Duration::from_millis(250);
 
+/// How long a lookup may extend the wait for a dead member beyond `dial_timeout`, before the next member is tried.
+const LOOKUP_ALLOWANCE: Duration = Duration::from_millis(50);
+
 /// An open connection. Each call uses a clone of the sender.
 #[derive(Debug)]
 pub(crate) struct Connection {
@@ -160,7 +163,7 @@ impl Member {
                 _ => slot.insert(self.attempt(options)).clone(),
             }
         };
-        let unanswered = sleep(patience).then(|()| self.lookups.until_unanswered(1, Duration::ZERO));
+        let unanswered = sleep(patience).then(|()| self.lookups.until_silent());
         tokio::select! {
             biased;
             connected = self.lookups.unless_late(attempt) => connected,
@@ -456,12 +459,14 @@ impl Router {
             let head_start = if pool.servers().iter().any(is_overdue) { LOOKUP_HEAD_START } else { dial_timeout };
             let attempt = tokio::select! {
                 biased;
-                attempt = member.connect(&self.options, None, Duration::MAX) => attempt,
+                attempt = member.connect(&self.options, None, Duration::MAX) => Some(attempt),
+                _ = member.lookups.until_unanswered(1, head_start) => None,
+                () = sleep(dial_timeout.saturating_add(LOOKUP_ALLOWANCE)) => None,
+            };
+            let Some(attempt) = attempt else {
                 // The attempt continues, and is awaited below together with those of the ejected members.
-                _ = member.lookups.until_unanswered(1, head_start) => {
-                    ejected.push(candidate);
-                    continue;
-                }
+                ejected.push(candidate);
+                continue;
             };
             match attempt {
                 Ok(connection) => {

@@ -143,13 +143,21 @@ impl Lookups {
         self.until_unanswered(hosts, self.dial_timeout).await;
     }
 
-    /// Returns an error if the current call's deadline has passed while at least `hosts` names were unanswered.
-    ///
-    /// A name that has just been answered doesn't count. The call is then retrying after another error, such as a refused
-    /// connection, which is the one to report.
+    /// Returns an error if at least `hosts` names are *silent*: they are unanswered, and haven't just had an answer. After an
+    /// answer, a call is retrying because of another error, such as a refused connection, which is the one to report.
+    fn silent(&self, hosts: usize) -> Option<ConnectError> {
+        self.find(hosts, |record, _| record.next_answer_by < Some(Instant::now()))
+    }
+
+    /// Waits until a name is silent.
+    pub async fn until_silent(&self) -> ConnectError {
+        poll(|| self.silent(1)).await
+    }
+
+    /// Returns an error if the current call's deadline has passed, and at least `hosts` names are silent.
     pub fn late(&self, hosts: usize) -> Option<ConnectError> {
         Self::deadline().filter(|deadline| *deadline <= Instant::now())?;
-        self.find(hosts, |record, _| record.next_answer_by < Some(Instant::now()))
+        self.silent(hosts)
     }
 
     /// Waits until [`Lookups::late`] returns an error. If a call waited for its whole timeout instead, its error would blame

@@ -4,19 +4,24 @@
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Mutex;
+use std::time::Duration;
 
 use tokio::net::lookup_host;
 use tokio::runtime::{Handle, Id};
 use tokio::sync::Notify;
+use tokio::time::{Instant, timeout};
 
 use crate::mutex::locked;
 
-/// The limit for one name. A busy Consul handle opens about 30 connections concurrently.
-const PER_NAME: usize = 64;
+/// The limit for one name. Half of it is available immediately, which covers the 30 connections of a busy Consul handle.
+const PER_NAME: usize = 96;
 /// The limit for all names together.
-const PER_RUNTIME: usize = 128;
+const PER_RUNTIME: usize = 192;
 /// How many lookups a name may have even if other names have reached [`PER_RUNTIME`].
 const RESERVED: usize = 4;
+/// Beyond half of a limit, a name starts one lookup in this interval. A burst during an outage would otherwise leave no
+/// room for the query that finds the DNS working again.
+const THROTTLE_INTERVAL: Duration = Duration::from_millis(750);
 
 static PENDING: Mutex<Vec<Lookup>> = Mutex::new(Vec::new());
 static ENDED: Notify = Notify::const_new();
@@ -25,6 +30,7 @@ static ENDED: Notify = Notify::const_new();
 struct Lookup {
     runtime: Id,
     host: String,
+    began: Instant,
 }
 
 /// Counts a lookup as pending until it is dropped.
@@ -32,11 +38,13 @@ struct Permit(Lookup);
 
 impl Permit {
     fn try_acquire(host: &str) -> Option<Self> {
-        let lookup = Lookup { runtime: Handle::current().id(), host: host.to_owned() };
+        let lookup = Lookup { runtime: Handle::current().id(), host: host.to_owned(), began: Instant::now() };
         let mut pending = locked(&PENDING);
-        let total = pending.iter().filter(|other| other.runtime == lookup.runtime).count();
-        let limit = if total < PER_RUNTIME { PER_NAME } else { RESERVED };
-        if pending.iter().filter(|other| **other == lookup).count() >= limit {
+        let all = || pending.iter().filter(|other| other.runtime == lookup.runtime);
+        let own = || all().filter(|other| other.host == host);
+        let share = if own().any(|other| other.began.elapsed() < THROTTLE_INTERVAL) { 2 } else { 1 };
+        let limit = if all().count() < PER_RUNTIME / share { PER_NAME / share } else { RESERVED };
+        if own().count() >= limit {
             return None;
         }
         pending.push(lookup.clone());
@@ -64,7 +72,7 @@ pub(crate) async fn system_addresses(host: &str, port: u16) -> io::Result<Vec<So
         let ended = ENDED.notified();
         match Permit::try_acquire(host) {
             Some(permit) => break permit,
-            None => ended.await,
+            None => drop(timeout(THROTTLE_INTERVAL, ended).await),
         }
     };
     // The task keeps the permit if the caller gives up. Unlike a thread of our own, `lookup_host` stops a paused clock.
@@ -80,17 +88,30 @@ pub(crate) mod tests {
         std::iter::from_fn(|| Permit::try_acquire(host)).take(1000).collect()
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn silent_names_leave_lookups_for_the_others() {
         let permits = ["a", "b", "c", "d"].map(exhaust);
-        assert_eq!(permits.each_ref().map(Vec::len), [64, 64, 4, 4]);
+        assert_eq!(permits.each_ref().map(Vec::len), [48, 48, 4, 4]);
         assert!(!system_addresses("localhost", 1).await.unwrap().is_empty());
         drop(permits);
-        assert_eq!(exhaust("d").len(), 64);
+        assert_eq!(exhaust("d").len(), 48);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_burst_leaves_room_for_later_queries_up_to_the_limit() {
+        let mut permits = exhaust("a");
+        for expected in 49..120 {
+            tokio::time::sleep(THROTTLE_INTERVAL).await;
+            permits.extend(exhaust("a"));
+            assert_eq!(permits.len(), PER_NAME.min(expected));
+        }
     }
 
     /// Makes the lookups of `localhost` hang until the result is dropped.
     pub(crate) fn silence_localhost() -> impl Sized {
-        exhaust("localhost")
+        let lookup = Lookup { runtime: Handle::current().id(), host: "localhost".to_owned(), began: Instant::now() };
+        let lookups = vec![lookup; PER_NAME];
+        locked(&PENDING).extend(lookups.clone());
+        Vec::from_iter(lookups.into_iter().map(Permit))
     }
 }

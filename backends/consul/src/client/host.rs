@@ -12,6 +12,8 @@ use tokio::sync::{Notify, Semaphore};
 
 use crate::client::dial::ADDRESSES;
 
+pub(crate) const NEW_ADDRESSES: &str = "the host has new addresses";
+
 pub(crate) struct Host {
     pub(crate) endpoint: Endpoint,
     /// The base URL, such as `https://host:port`. Its host is the name that the certificate must match.
@@ -86,7 +88,7 @@ impl Resolve for Slot {
             let own = slots.assign(found, number);
             // This error restarts the request, so that it can also use the new agents.
             if slots.agents() > agents {
-                return Err(io::Error::other("the host has new addresses").into());
+                return Err(io::Error::other(NEW_ADDRESSES).into());
             }
             Ok(Box::new(own.into_iter()) as Addrs)
         })

@@ -36,7 +36,7 @@ use crate::client::budget::{CALLS, IDLE, Queue, Task};
 use crate::client::connections::{Connections, Lane, NEW_REPLY};
 use crate::client::dial::{Dialer, Purpose, Step, dial};
 use crate::client::gateway::User;
-use crate::client::host::{Host, Slot};
+use crate::client::host::{Host, NEW_ADDRESSES, Slot};
 use crate::client::outcome::Outcome;
 use crate::client::route::{LEADER, Route};
 use crate::config::Settings;
@@ -339,7 +339,13 @@ impl Client {
                     }
                     failure = Some(error);
                 }
-                Outcome::NewAgents => return Err(rerouted()),
+                Outcome::NewAgents(error) => {
+                    // A slow lookup must not eject the agent, because the next one would need its own lookup.
+                    if error.message().contains(NEW_ADDRESSES) {
+                        agent.health.replied();
+                    }
+                    return Err(rerouted());
+                }
                 Outcome::AgentFailed(error) => {
                     agent.health.failed();
                     failure = Some(error);

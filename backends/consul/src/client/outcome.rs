@@ -14,7 +14,7 @@ pub(super) enum Outcome {
     /// over, unless an attempt at another agent is still open.
     Rerouted(Error),
     /// The attempt had no effect, and a lookup has found more addresses in the meantime. The request starts over with them.
-    NewAgents,
+    NewAgents(Error),
     /// The agent is unreachable, and the attempt had no effect. The request continues at the next agent.
     AgentFailed(Error),
     /// The agent is unreachable, but the request must not go to another one. Either it may have been applied, or it is a blocking
@@ -47,7 +47,7 @@ impl Outcome {
         }
         let had_no_effect = error.retry() == Retry::Safe;
         if had_no_effect && has_new_agents() {
-            return Self::NewAgents;
+            return Self::NewAgents(error);
         }
         let may_try_next_agent = had_no_effect && !(request.hold.is_some() && error == ErrorKind::Timeout);
         match error.kind() {

@@ -107,6 +107,9 @@ fn slow_lookups_find_the_last_live_host(site: &Site) {
     let down = site.other_host();
     down.cut().unwrap();
     site.ok(&format!("a.test:{0},b.test:{0},c.test:PORT", down.port()), &["put", "k", "v"]);
+    site.ok("two.test:PORT", &["put", "k", "v"]);
+    let ran = site.run(&site.uri(&format!("a.test:{}", down.port())), &["get", "k"]);
+    assert!(ran.err.lines().last().unwrap().contains("refused"), "{ran:?}");
 }
 
 fn a_leader_survives_a_reset_during_slow_lookups(site: &Site) {
@@ -268,7 +271,7 @@ fn slow_lookups_reach_a_redis_primary_through_sentinels_or_a_redirection() {
     dns.slow_down();
     let put = |uri: &str| finish(dns.command(uri, &["--timeout", "15s", "put", "k", "v"]).spawn().unwrap());
 
-    let redis = Redis::start(RedisSetup::default().sentinels(3)).unwrap();
+    let redis = Redis::start(RedisSetup::default().nodes(2).sentinels(3)).unwrap();
     let hosts =
         Vec::from_iter(redis.sentinels.members().iter().map(|sentinel| format!("sentinel.test:{}", sentinel.port())));
     let uri = format!("redis+sentinel://{}/{}", hosts.join(","), Redis::MASTER_NAME);
@@ -283,5 +286,18 @@ fn slow_lookups_reach_a_redis_primary_through_sentinels_or_a_redirection() {
     for node in cluster.members().iter().take(2) {
         let ran = put(&format!("redis://seed.test:{}", node.port()));
         assert_eq!(ran.code, 0, "{ran:?}");
+    }
+}
+
+#[test]
+#[ignore = "needs: etcd, root; run: soak-timing"]
+fn a_lookup_does_not_add_to_the_wait_for_a_dead_etcd_member() {
+    let site = Site::start("etcd");
+    site.dns.slow_down_a_little();
+    let dead = site.other_host();
+    dead.stall();
+    // The first member is random, so repeat the call to start at each of them.
+    for _ in 0..8 {
+        site.ok(&format!("a.test:{0},b.test:{0},c.test:PORT", dead.port()), &["--timeout", "6900ms", "put", "k", "v"]);
     }
 }

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use crate::command::{Kvdb, binary};
 
-/// How the server answers. It never answers for a name that starts with `silent`.
+/// How the server answers. It never answers for a name that starts with `silent`, and adds a second address, at which no
+/// server listens, for one that starts with `two`.
 pub(super) struct Zone {
     pub(super) address: Ipv4Addr,
     /// How many of the next queries for an IPv4 address are lost.
@@ -42,6 +43,11 @@ impl NameServer {
     /// Lists the dead server first, so that each lookup takes 5 s.
     pub(super) fn slow_down(&self) {
         self.configure(&[&self.dead, &self.live], "timeout:5");
+    }
+
+    /// Makes each lookup take 1 s.
+    pub(super) fn slow_down_a_little(&self) {
+        self.configure(&[&self.dead, &self.live], "timeout:1");
     }
 
     /// Makes each lookup fail after 6 s.
@@ -92,10 +98,11 @@ fn answer(query: &[u8], zone: &mut Zone) -> Option<Vec<u8>> {
         zone.losses -= 1;
         return None;
     }
-    let mut reply = [query.get(..2)?, &[0x85, 0x80, 0, 1, 0, is_for_ipv4.into(), 0, 0, 0, 0], question].concat();
-    if is_for_ipv4 {
+    let count = u8::from(is_for_ipv4) * if question.get(1..)?.starts_with(b"two") { 2 } else { 1 };
+    let mut reply = [query.get(..2)?, &[0x85, 0x80, 0, 1, 0, count, 0, 0, 0, 0], question].concat();
+    for address in [zone.address, Ipv4Addr::new(127, 0, 0, 2)].iter().take(count.into()) {
         reply.extend([0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 0, 0, 4]);
-        reply.extend(zone.address.octets());
+        reply.extend(address.octets());
     }
     Some(reply)
 }
