@@ -10,11 +10,11 @@ use crate::shell::{Shell, output};
 use crate::stores::Stores;
 
 /// Returns cargo's arguments for testing the stores in `tested`. If the user has named stores, as little as possible is built.
-pub fn packages(stores: &Stores, tested: &[String], are_named: bool) -> Vec<String> {
+pub fn packages(stores: &Stores, tested: &[String], are_named: bool, is_linux: bool) -> Vec<String> {
     let is_tested = |store: &&str| tested.iter().any(|name| name == store);
     let mut excluded = Vec::new();
-    if are_named || tested.len() < stores.all().len() {
-        // These need several servers.
+    if are_named || !is_linux {
+        // These are about other stores, and the tests that start servers need Linux.
         excluded.extend(["servers", "compat"]);
         excluded.extend(stores.on_servers().filter(|store| !is_tested(store)));
     }
@@ -47,13 +47,11 @@ pub fn programs(shell: &Shell, packages: &[String], stores: &Stores) -> Result<V
         let package = package.context("cargo has built a test outside the workspace")?;
         let directory = package.manifest_path.parent().context("a manifest has no directory")?;
         let target = artifact.target;
-        let default_features = package.features.get("default").map_or(&[][..], Vec::as_slice);
         let mut program = Program {
             label: format!("{} {}", directory.strip_prefix(&metadata.workspace_root)?, target.name),
             directory: directory.into(),
             executable: executable.into(),
-            is_in_cargo_test: metadata.workspace_default_members.contains(&package.id)
-                && target.required_features.iter().all(|feature| default_features.contains(feature)),
+            in_cargo_test: Vec::new(),
             declaration: declarations(package)?.remove(&target.name).unwrap_or_default(),
             marked: Vec::new(),
         };

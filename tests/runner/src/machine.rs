@@ -17,7 +17,7 @@ pub struct Skipped {
 }
 
 pub struct Machine {
-    is_linux: bool,
+    pub is_linux: bool,
     pub missing: Vec<Need>,
     pub skipped: Vec<Skipped>,
     /// A line with the version and origin of each server.
@@ -46,6 +46,7 @@ impl Machine {
             let Some(problem) = self.fetch(shell, server)? else { continue };
             self.skip(server, problem.trim_end());
             if index == 0 {
+                self.missing.extend([Need::Store(store.name.clone()), Need::Servers]);
                 return Ok(false);
             }
             self.missing.push(Need::Server(server.clone()));
@@ -68,7 +69,8 @@ impl Machine {
 
     pub fn check_system(&mut self) {
         if !self.is_linux {
-            let advice = "the tests of signals and terminals of commands, of full disks and of a few file names use its tools or /proc.";
+            let advice = "the tests of signals and terminals of commands, of full disks and of a few file names use its tools or /proc. \
+                kvdb-servers, kvdb-compat and the backends of servers are left out too.";
             self.skip("Linux", advice);
         }
     }
@@ -79,7 +81,9 @@ impl Machine {
             return;
         }
         match need {
-            Need::Root => self.skip("root", "some tests of the CLI act as several users. Run them as root."),
+            Need::Root => {
+                self.skip("root", "some tests of the CLI act as several users, or run a name server. Run them as root.")
+            }
             Need::Unshare => {
                 let advice =
                     "the tests of full disks and of containers need user namespaces. Allow them, or run as root.";

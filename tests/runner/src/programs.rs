@@ -17,8 +17,8 @@ pub struct Program {
     pub label: String,
     pub directory: PathBuf,
     pub executable: PathBuf,
-    /// Whether plain `cargo test` also builds and runs this program.
-    pub is_in_cargo_test: bool,
+    /// The tests that this run's `cargo test` stage covers. That build has fewer features, so it can lack some tests.
+    pub in_cargo_test: Vec<String>,
     pub declaration: Declaration,
     pub marked: Vec<MarkedTest>,
 }
@@ -34,8 +34,8 @@ pub struct Declaration {
     pub own_harness: bool,
     /// Whether a run without this program's tests fails, unless the user has given a name to select.
     pub required: bool,
-    /// If `cargo test` runs only some of the program's tests, lists the suffixes of their names, so that the gate can skip
-    /// them.
+    /// If some of the program's tests check more with all features, lists the suffixes of the other tests' names. The gate
+    /// skips only those after `cargo test`.
     pub cargo_test_has: Vec<String>,
     /// Set if the soak repeats the tests with more seeds.
     pub seeds: Option<Seeds>,

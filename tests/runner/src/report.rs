@@ -59,7 +59,7 @@ impl Report {
     fn stage(&mut self, name: &'static str, work: impl FnOnce(&mut Self, &mut File) -> Result<bool>) -> Result<bool> {
         self.say(&format!("\n=== {name}"))?;
         let began = Instant::now();
-        let log = self.directory.join(name.replace(' ', "-") + ".log");
+        let log = self.log_of(name);
         let has_passed = work(self, &mut File::create(&log)?)?;
         let elapsed = began.elapsed();
         self.stages.push(Stage { name, elapsed, log });
@@ -85,6 +85,27 @@ impl Report {
             }
             Ok(group.wait()?.status.success())
         })
+    }
+
+    /// Like [`Report::command`], but also fails if a program prints no result. Cargo accepts a test that calls `exit(0)`,
+    /// although the remaining tests don't run.
+    pub fn cargo_test(&mut self, name: &'static str, mut command: Command) -> Result<bool> {
+        command.env("CARGO_TERM_COLOR", "never").env("CARGO_TERM_QUIET", "false").env("CARGO_TERM_VERBOSE", "false");
+        let mut has_passed = self.command(name, command)?;
+        let path = self.log_of(name);
+        let mut log = File::options().append(true).open(&path)?;
+        let output = read(&path)?;
+        let before_doctests = output.split("   Doc-tests ").next().unwrap_or_default();
+        for program in before_doctests.split("     Running ").skip(1).filter(|text| !text.contains("\ntest result: ")) {
+            let label = program.lines().next().unwrap_or_default();
+            self.tee(&mut log, format!("\nerror: test failed: {label}, with no result\n").as_bytes())?;
+            has_passed = false;
+        }
+        Ok(has_passed)
+    }
+
+    fn log_of(&self, stage: &str) -> PathBuf {
+        self.directory.join(stage.replace(' ', "-") + ".log")
     }
 
     /// Runs tasks as a stage, and prints their output afterwards. Returns whether all have passed.

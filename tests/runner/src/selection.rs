@@ -6,11 +6,9 @@ use crate::programs::{Program, Seeds};
 /// What a run tests, and what the machine lacks.
 #[derive(Debug, Default)]
 pub struct Scope {
-    /// The stores of the run, or `None` if it has all of them.
+    /// The stores that the user has named, or `None` for all of them.
     pub stores: Option<Vec<String>>,
     pub missing: Vec<Need>,
-    /// Whether `cargo test` has run first, so that its tests need not run again.
-    pub follows_cargo_test: bool,
     /// A text that each test's name must contain.
     pub filter: Option<String>,
 }
@@ -78,11 +76,11 @@ fn unmarked<'a>(program: &'a Program, run: Run, scope: &Scope) -> Option<Job<'a>
         return None;
     }
     let mut arguments = Vec::from_iter(scope.filter.clone());
-    if scope.follows_cargo_test && program.is_in_cargo_test {
-        if declaration.cargo_test_has.is_empty() {
-            return None;
-        }
-        arguments.extend(declaration.cargo_test_has.iter().map(|end| format!("--skip={end}")));
+    let suffixes = &declaration.cargo_test_has;
+    let is_done = |test: &&String| suffixes.is_empty() || suffixes.iter().any(|suffix| test.ends_with(suffix));
+    if !program.in_cargo_test.is_empty() {
+        arguments.push("--exact".to_owned());
+        arguments.extend(program.in_cargo_test.iter().filter(is_done).map(|test| format!("--skip={test}")));
     }
     let kind = match declaration.seeds {
         _ if declaration.own_harness => Kind::OwnHarness,
@@ -97,6 +95,18 @@ pub fn unmet_needs<'a>(programs: &'a [Program], runs: &[Run], scope: &Scope) -> 
     let marks = programs.iter().flat_map(|program| &program.marked).map(|test| &test.mark);
     let wanted = marks.filter(|mark| runs.contains(&mark.run) && scope.has_stores_of(mark));
     wanted.flat_map(|mark| &mark.needs).filter(|need| scope.missing.contains(need)).collect()
+}
+
+/// Returns the marked tests of these runs that the machine can't run, each with its program.
+pub fn skipped_tests(programs: &[Program], runs: &[Run], scope: &Scope) -> Vec<String> {
+    let mut skipped = Vec::new();
+    for program in programs {
+        let wanted =
+            program.marked.iter().filter(|test| runs.contains(&test.mark.run) && scope.has_stores_of(&test.mark));
+        let lacking = wanted.filter(|test| !scope.allows(&test.mark));
+        skipped.extend(lacking.map(|test| format!("{}: {}", program.label, test.name)));
+    }
+    skipped
 }
 
 impl Scope {
@@ -138,7 +148,7 @@ mod tests {
         ];
         let marked =
             marks.map(|(name, mark)| MarkedTest { name: name.into(), mark: Mark::parse(mark, &stores).unwrap() });
-        Program { label: "cli".into(), is_in_cargo_test: true, marked: marked.into(), ..Program::default() }
+        Program { label: "cli".into(), marked: marked.into(), ..Program::default() }
     }
 
     fn declared(label: &str, declaration: serde_json::Value) -> Program {
@@ -189,14 +199,12 @@ mod tests {
     #[test]
     fn the_gate_does_not_repeat_cargo_test() {
         let mut suite = declared("suite", serde_json::json!({"own-harness": true, "cargo-test-has": ["[mem]"]}));
-        suite.is_in_cargo_test = true;
+        suite.in_cargo_test = vec!["a[mem]".into(), "coverage".into()];
         let core = Program { label: "core".into(), ..Program::default() };
-        let programs = [Program { marked: Vec::new(), ..cli() }, core, suite];
-        let after = Scope { follows_cargo_test: true, ..Scope::default() };
-        assert_eq!(shown(&programs, Run::Gate, &after), ["suite OwnHarness --skip=[mem]", "core Unmarked"]);
+        let programs = [Program { marked: Vec::new(), in_cargo_test: vec!["b".into()], ..cli() }, core, suite];
         assert_eq!(
             shown(&programs, Run::Gate, &Scope::default()),
-            ["suite OwnHarness", "cli Unmarked", "core Unmarked"]
+            ["suite OwnHarness --exact --skip=a[mem]", "cli Unmarked --exact --skip=b", "core Unmarked"]
         );
     }
 

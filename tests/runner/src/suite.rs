@@ -44,20 +44,24 @@ impl Runner<'_> {
             return self.abort("servers");
         }
         let scope = self.configure();
-        let packages = cargo::packages(self.stores, &self.tested, !self.suite.has_all_stores());
+        let packages = cargo::packages(self.stores, &self.tested, !self.suite.has_all_stores(), self.machine.is_linux);
         if let Some(stage) = self.build(&packages)? {
             return self.abort(stage);
         }
-        let programs = cargo::programs(&self.shell, &packages, self.stores)?;
+        let programs = self.programs(&packages)?;
         for need in selection::unmet_needs(&programs, self.runs(), &scope) {
             self.machine.check_privilege(need);
         }
         if self.machine.lacks_what_is_required() {
             return self.abort("privileges");
         }
+        let skipped = selection::skipped_tests(&programs, self.runs(), &scope);
+        if !skipped.is_empty() {
+            self.report.say(&format!("\n=== skipped tests\n{}", skipped.join("\n")))?;
+        }
         let tasks = self.select(&programs, &scope)?;
         if self.suite.list {
-            return self.list(&tasks).map(|()| ExitCode::SUCCESS);
+            return self.list(&programs, &tasks).map(|()| ExitCode::SUCCESS);
         }
         let has_passed = self.test(tasks, &packages)?;
         self.conclude(has_passed, &scope)
@@ -104,9 +108,8 @@ impl Runner<'_> {
             self.shell.set_default("RUST_TEST_THREADS", 6);
         }
         Scope {
-            stores: is_narrowed.then(|| self.tested.clone()),
+            stores: (!self.suite.has_all_stores()).then(|| self.tested.clone()),
             missing: self.machine.missing.clone(),
-            follows_cargo_test: self.suite.is_whole_gate(),
             filter: self.suite.filter.clone(),
         }
     }
@@ -120,6 +123,9 @@ impl Runner<'_> {
             fetch.arg("protoc");
             stages.push(("protoc", fetch));
         }
+        if self.suite.is_whole_gate() {
+            stages.push(("quick build", self.cargo("test", &[], &["--no-run"])));
+        }
         stages.push(("build", self.cargo("test", packages, &["--no-run"])));
         // `cargo test` builds only the tests of this example, and other tests run the program.
         stages.push(("example service", self.cargo("build", packages, &["--example", "service"])));
@@ -129,6 +135,19 @@ impl Runner<'_> {
             }
         }
         Ok(None)
+    }
+
+    /// Returns the test programs, each with the tests that the `cargo test` stage covers.
+    fn programs(&self, packages: &[String]) -> Result<Vec<Program>> {
+        let shell = self.fresh_clone()?;
+        let quick = if self.suite.is_whole_gate() { cargo::programs(&shell, &[], self.stores)? } else { Vec::new() };
+        let mut programs = cargo::programs(&self.shell, packages, self.stores)?;
+        for program in &mut programs {
+            if let Some(same) = quick.iter().find(|other| other.label == program.label) {
+                program.in_cargo_test = same.tests(&shell, &[])?;
+            }
+        }
+        Ok(programs)
     }
 
     fn cargo(&self, verb: &str, packages: &[String], arguments: &[&str]) -> Command {
@@ -179,14 +198,10 @@ impl Runner<'_> {
         self.tested.iter().map(String::as_str).filter(|store| has_upgrade && *store != "memory").collect()
     }
 
-    fn list(&self, tasks: &[Task<'_>]) -> Result<()> {
+    fn list(&self, programs: &[Program], tasks: &[Task<'_>]) -> Result<()> {
         let mut lines = Vec::new();
-        if self.suite.is_whole_gate() {
-            let shell = self.fresh_clone()?;
-            for program in cargo::programs(&shell, &[], self.stores)? {
-                let tests = program.tests(&shell, &[])?;
-                lines.extend(tests.iter().map(|test| format!("cargo test\t{}\t{test}\n", program.label)));
-            }
+        for program in programs {
+            lines.extend(program.in_cargo_test.iter().map(|test| format!("cargo test\t{}\t{test}\n", program.label)));
         }
         for task in tasks {
             lines
@@ -208,7 +223,7 @@ impl Runner<'_> {
         if self.suite.is_whole_gate() {
             let mut command = self.fresh_clone()?.command("cargo");
             command.args(["test", "--no-fail-fast"]);
-            has_passed &= self.report.command("cargo test", command)?;
+            has_passed &= self.report.cargo_test("cargo test", command)?;
             // That build has replaced `target/debug/kvdb` with a CLI that lacks the stores on servers. This compiles nothing.
             shell::output(&mut self.cargo("test", packages, &["--no-run"]))?;
         }

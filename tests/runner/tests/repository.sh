@@ -1,9 +1,9 @@
 # shellcheck shell=sh disable=SC2016
 # Turns the working directory into a repository with three test programs, and puts stubs of the system's tools on PATH.
-# The variables LACKS, USER_ID, SYSTEM and CARGO_FAILS configure the stubs, and ON_NAME says how the test NAME ends.
+# The variables LACKS, USER_ID, SYSTEM, CARGO_SAYS and CARGO_FAILS configure the stubs, and ON_NAME says how the test NAME ends.
 exec 2>&1
 export ROOT="$PWD"
-mkdir -p bin crates/kvdb-servers tests/upgrade
+mkdir -p bin quick crates/kvdb-servers tests/upgrade
 cp "$PACKAGE/../../crates/kvdb-servers/stores.txt" crates/kvdb-servers
 ln -s "$RUNNER" test
 
@@ -14,7 +14,8 @@ stub() {
 }
 
 # Each line has a test's name and its mark, if any. `-` stands for `#[ignore]` without a reason.
-echo 'rule_1' >conformance.tests
+# A test whose name starts with `featured` exists only in a build of the whole workspace.
+printf 'rule_1\nrule_1[mem]\n' >conformance.tests
 cat >consul.tests <<'TESTS'
 plain
 usual needs: consul; run: gate
@@ -66,7 +67,10 @@ JSON
         --bench) exec sed -E "s/ -$//; s/^([^ ]*) (.*)/test \1 ... ignored, \2/" "$tests" ;;
         "--list --ignored") exec sed -n "s/ .*/: test/p" "$tests" ;;
         "--list --ignored --exact "*) shift 3; exec printf "%s: test\n" "$@" ;;
-        --list | "--list --skip"*) exec sed "s/ .*//; s/$/: test/" "$tests" ;;
+        --list | "--list --skip"* | "--list --exact"*)
+            case $0 in */quick/*) lacking=^featured ;; *) lacking=^$ ;; esac
+            sed "/$lacking/d; s/ .*//" "$tests" | grep -vxF -e "$(printf "%s\n" "$@" | sed s/--skip=//)" | sed "s/$/: test/"
+            exit ;;
         --list*) exec sed -n "s/ .*//; /$2/s/$/: test/p" "$tests" ;;
         esac
         [ ! -e "$ROOT/quick-cli" ] || exit 101
@@ -78,6 +82,7 @@ JSON
         hang) (echo "the server runs"; sleep 60; echo "the server has survived") >&3 & wait ;;
         esac
         echo "test result: ok."'
+    ln -s "$PWD/$program" quick
 done
 
 cat >>tests/Cargo.toml <<'MANIFEST'
@@ -88,13 +93,14 @@ MANIFEST
 stub bin/cargo '
     # As with cargo, the last build decides which stores the CLI has.
     case "$*" in
-    "test --no-fail-fast") : >quick-cli ;;
+    "test --no-fail-fast") : >quick-cli; printf "${CARGO_SAYS-}" ;;
     *--no-run*) rm -f quick-cli ;;
     esac
     case "$*" in
     metadata*) exec "$REAL_CARGO" "$@" ;;
     *"--test cli "*json) exec grep cli programs.json ;;
-    *"--exclude kvdb-consul "*json | "test --no-run "*json) exec grep -v consul programs.json ;;
+    *"--exclude kvdb-consul "*json) exec grep -v consul programs.json ;;
+    "test --no-run "*json) exec sed -E "/consul/d; s|(executable.:.).*/|\1$ROOT/quick/|" programs.json ;;
     *json) exec cat programs.json ;;
     esac
     echo "cargo [$KVDB_TEST_STORES] $*"

@@ -45,7 +45,7 @@ fn executions(said: &str) -> Vec<&str> {
 fn the_gate_gives_servers_only_to_marked_tests_and_does_not_repeat_cargo_test() {
     let said = run("KVDB_TEST_PHASE=timing ./test", 0, "all green");
     let expected = [
-        "conformance --skip=[mem]; phase=; servers=",
+        "conformance --exact --skip=rule_1[mem]; phase=; servers=",
         "consul --ignored --exact usual; phase=; servers=",
         "cli --ignored --exact served mac users disk pooled; phase=; servers=",
         "consul ; phase=; servers=only-marked-tests-have-servers",
@@ -137,14 +137,41 @@ fn a_list_prints_only_the_tests_and_runs_none() {
 #[test]
 fn a_missing_server_is_skipped_unless_its_store_is_named_or_required() {
     let last = "passed on memory redb etcd zookeeper postgres redis; SKIPPED the tests that need: consul";
-    let texts =
-        ["SKIPPED consul: Install consul", "[memory,redb,etcd,zookeeper,postgres,redis]", "--exclude kvdb-consul"];
+    let texts = ["SKIPPED consul: Install consul", "[memory,redb,etcd,zookeeper,postgres,redis]"];
     assert_has(&run("LACKS=consul ./test", 0, last), &texts);
     let said = run("LACKS=pgbouncer ./test postgres", 0, "passed on postgres; SKIPPED the tests that need: pgbouncer");
-    assert!(!said.contains("pooled"), "{said}");
+    assert!(!executions(&said).concat().contains("pooled"), "{said}");
     run("LACKS=etcd ./test etcd redb", 1, "FAILED: no server for etcd; the other tests passed");
     run("LACKS=etcd ./test etcd", 1, "FAILED: servers");
     run("LACKS=pgbouncer KVDB_TEST_REQUIRE=all ./test", 1, "FAILED: servers");
+}
+
+#[test]
+fn a_missing_server_leaves_out_only_the_tests_that_need_it_and_lists_them() {
+    let last = "passed on memory redb etcd zookeeper postgres redis; SKIPPED the tests that need: consul";
+    let said = run("LACKS=consul ./test", 0, last);
+    assert_has(&said, &["ran cli --ignored --exact mac users disk pooled;", "ran consul ;"]);
+    assert_has(&said, &["=== skipped tests\nbackends/consul consul: usual\ncrates/kvdb-cli cli: served\n\n"]);
+    assert!(!said.contains("--exclude"), "{said}");
+}
+
+#[test]
+fn the_gate_runs_the_tests_that_cargo_test_lacks_a_feature_for() {
+    let add = "echo featured >>cli.tests; echo 'featured[mem]' >>conformance.tests";
+    let said = run(&format!("{add}; ./test --list 2>/dev/null; ./test"), 0, "all green");
+    assert_has(&said, &["gate\tcrates/kvdb-cli cli\tfeatured\n", "gate\ttests conformance\tfeatured[mem]\n"]);
+    assert_has(&said, &["ran cli --exact --skip=plain;"]);
+}
+
+#[test]
+fn a_program_that_exits_early_fails_the_cargo_test_stage() {
+    let whole = "     Running whole\ntest result: ok.\n";
+    let early = "     Running early\nrunning 2 tests\ntest exits ... ";
+    run(&format!("CARGO_SAYS='{whole}{whole}' ./test"), 0, "all green");
+    for output in [[early, whole].concat(), [whole, early].concat()] {
+        let said = run(&format!("CARGO_SAYS='{output}' ./test"), 1, "FAILED: tests");
+        assert_has(said.split_once("=== failed tests").unwrap().1, &["error: test failed: early, with no result"]);
+    }
 }
 
 #[test]
@@ -201,7 +228,7 @@ fn a_run_of_one_store_names_a_privilege_that_its_tests_lack() {
 
 #[test]
 fn a_failed_build_ends_the_run() {
-    assert!(executions(&run("CARGO_FAILS=yes ./test", 1, "FAILED: build")).is_empty());
+    assert!(executions(&run("CARGO_FAILS=yes ./test", 1, "FAILED: quick build")).is_empty());
 }
 
 #[test]
