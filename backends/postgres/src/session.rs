@@ -28,6 +28,8 @@ const IN_TRANSACTION: &str = "pid IN (SELECT pid FROM pg_locks WHERE locktype = 
 
 /// Detects a pooler, which sends its own process id at login. On a direct connection, also sets the isolation level, and TCP
 /// timeouts so that the server ends the session if the client disappears or stops reading.
+///
+/// Also checks the privileges that optional queries need, because a rejected statement closes a pooled connection.
 pub(crate) async fn configure(link: &mut Link) -> Result<()> {
     const SQL: &str = "SELECT current_setting('transaction_isolation') AS isolation, (
         SELECT count(set_config(name, value, false)) > 0 FROM (VALUES
@@ -39,7 +41,10 @@ pub(crate) async fn configure(link: &mut Link) -> Result<()> {
         has_table_privilege('pg_locks', 'SELECT') AND has_table_privilege('pg_class', 'SELECT')
         AND has_function_privilege('pg_lock_status()', 'EXECUTE') AS sees_locks,
         has_table_privilege('pg_subscription_rel', 'SELECT')
-        AND has_column_privilege('pg_subscription', 'subenabled', 'SELECT') AS sees_subscriptions,
+        AND has_column_privilege('pg_subscription', 'subenabled', 'SELECT')
+        AND has_column_privilege('pg_subscription', 'subdbid', 'SELECT')
+        AND has_function_privilege('to_regclass(text)', 'EXECUTE')
+        AND has_function_privilege('pg_identify_object(oid, oid, integer)', 'EXECUTE') AS sees_subscriptions,
         has_column_privilege('pg_subscription', 'oid', 'SELECT') AS sees_subscription_ids";
     let row = link.row(SQL, &[(&link.process, Type::INT4)]).await?;
     link.is_direct = column(&row, "direct")?;

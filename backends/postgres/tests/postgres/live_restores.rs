@@ -11,6 +11,8 @@ use tokio::time::sleep;
 use super::shared_server::create_statements;
 use super::*;
 
+const PAGE: &str = include_str!("../../../../docs/postgres_restores.md");
+
 /// A server with the database `shop`.
 struct Shop(Arc<Postgres>);
 
@@ -189,9 +191,23 @@ fn steps_of_the_manual() -> String {
 
 /// Returns the first shell block in a section of the manual.
 fn first_block(heading: &str) -> &'static str {
-    let page = include_str!("../../../../docs/postgres_restores.md");
-    let section = page.split_once(&format!("## {heading}\n")).unwrap().1;
+    let section = PAGE.split_once(&format!("## {heading}\n")).unwrap().1;
     section.split_once("```sh\n").unwrap().1.split("```").next().unwrap()
+}
+
+/// Returns the page's first inline code that starts with `start`.
+fn inline_code(start: &str) -> &'static str {
+    PAGE.split('`').find(|code| code.starts_with(start)).unwrap()
+}
+
+/// Checks that `steps` fail with `message` as their last line, and that they end the shell only under `set -e`.
+#[track_caller]
+pub(super) fn assert_refused(server: &Postgres, steps: &str, message: &str) {
+    let script = format!("{steps}\necho \"continued after $?\"");
+    let stopped = server.postgres_script(&script).unwrap_err().to_string();
+    assert!(stopped.trim_end().ends_with(message), "{stopped}");
+    let continued = server.postgres_script(&format!("set +e\n{script}")).unwrap();
+    assert!(continued.ends_with(&format!("{message}\ncontinued after 1")), "{continued}");
 }
 
 /// Scripts that each leave a useless `backup.dump`.
@@ -225,15 +241,15 @@ impl Shop {
     /// Checks that `steps` fail after each script of `mistakes`, and leave the store as it was.
     async fn assert_harmless(&self, mistakes: &[&str], steps: &str) {
         for mistake in mistakes {
-            let script = format!("{mistake}\nset +e\nDATABASE_URL=shop\n{steps}\necho \"exit code $?\"");
-            let output = self.run(&script).await;
-            assert_eq!(self.sql(STATE), "newer saved|2|2", "after `{mistake}`: {output}");
-            assert!(!output.ends_with("exit code 0"), "after `{mistake}`: {output}");
+            self.run(mistake).await;
+            assert_refused(&self.0, &format!("DATABASE_URL=shop\n{steps}"), "NOT restored: stop here");
+            assert_eq!(self.sql(STATE), "newer saved|2|2", "after `{mistake}`");
         }
     }
 
     async fn assert_restores(&self, steps: &str) {
-        self.run(&format!("cp good.dump backup.dump\nDATABASE_URL=shop\n{steps}")).await;
+        let output = self.run(&format!("cp good.dump backup.dump\nDATABASE_URL=shop\n{steps}")).await;
+        assert_eq!(output.lines().last(), Some("restored"));
         assert_eq!(self.sql(STATE), "saved|1|1");
     }
 }
@@ -294,6 +310,33 @@ async fn the_manual_replaces_the_database_only_with_a_dump_that_has_keys() {
     shop.assert_harmless(&BAD_DUMPS, &steps).await;
     shop.assert_restores(&steps).await;
     assert_eq!(shop.0.psql(0, "shop_old", STATE).unwrap(), "newer saved|2|2");
+    assert_eq!(shop.connect().await.count("").await.unwrap(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: postgres; run: gate"]
+async fn the_manual_restores_a_converted_plain_dump() {
+    let shop = Shop::without_tables().await;
+    shop.create_store_and_dumps(4).await;
+    shop.run("pg_restore --file=backup.sql good.dump; createdb scratch").await;
+    shop.run(inline_code("psql --set")).await;
+    shop.run("pg_dump --format=custom --file=good.dump scratch").await;
+    shop.assert_restores(first_block("Restoring only the store")).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: postgres; run: gate"]
+async fn the_manuals_relaxed_check_needs_a_store_but_no_keys() {
+    let shop = Shop::without_tables().await;
+    for heading in ["Restoring a database", "Restoring only the store", "Restoring only the rows"] {
+        let block = first_block(heading).replace(inline_code("FROM kvdb.meta,"), "FROM kvdb.meta");
+        let steps = format!("dropdb --if-exists shop_restored\nDATABASE_URL=shop\n{block}");
+        shop.create_store_and_dumps(3).await;
+        shop.assert_harmless(&["pg_dump --format=custom --file=backup.dump --schema-only shop"], &steps).await;
+        shop.run(&format!("cp no-keys.dump backup.dump\n{steps}")).await;
+        assert_eq!(shop.sql("SELECT count(*) FROM kvdb.head"), "0", "{heading}");
+        shop.sql("DROP SCHEMA kvdb CASCADE");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -7,6 +7,7 @@ use kvdb_core::{
 };
 use kvdb_test_helpers::{until_blocking, warnings};
 
+use super::live_restores::assert_refused;
 use super::shared_server::{create_statements, neighbour};
 use super::*;
 
@@ -312,6 +313,29 @@ async fn a_watch_that_is_ahead_of_the_copy_ends_and_changes_nothing() {
     assert!(ended.is_err_and(|error| matches!(error.kind(), ErrorKind::FutureRevision { .. })));
 }
 
+/// Behind a pooler, a rejected statement closes the connection, so the handle must not try what its role may not do.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: postgres, pgbouncer; run: gate"]
+async fn a_role_that_cannot_look_for_subscriptions_watches_behind_a_pooler() {
+    for privilege in [
+        "EXECUTE ON FUNCTION to_regclass",
+        "EXECUTE ON FUNCTION pg_identify_object",
+        "SELECT (subdbid) ON pg_subscription",
+    ] {
+        let moving = Move::new().await;
+        let writer = moving.copy().await;
+        write(&writer, "a", "1").await;
+        moving.green(&format!("REVOKE {privilege} FROM PUBLIC"));
+        // The pooler accepts only the owner's login.
+        moving.green("ALTER DATABASE green SET role = app");
+        let pooler = moving.server.pgbouncer().unwrap();
+        let reader = PostgresBackend::open(&[pooler.endpoint()], &config("green")).await.unwrap();
+        let mut feed = tokio::time::timeout(SOON, watch(&reader, KeyRange::all(), None)).await.expect(privilege);
+        write(&writer, "b", "1").await;
+        assert_eq!(changes(&mut feed).await, ["+b"], "{privilege}");
+    }
+}
+
 /// Returns the shell blocks of the page's section on moving a store.
 fn steps_of_the_manual() -> Vec<String> {
     let page = include_str!("../../../../docs/postgres_restores.md");
@@ -340,10 +364,10 @@ async fn the_manuals_move_keeps_leases_and_the_limits_of_the_history() {
     moving.source.close().await.unwrap();
     let prune = format!("SELECT kvdb.prune({newest}, 1000), setval('kvdb.kvdb_kept', 70000)");
     moving.server.psql(0, "blue", &prune).unwrap();
-    assert!(run(check).is_err(), "the subscriber is behind");
+    assert_refused(&moving.server, check, "NOT caught up");
     moving.green("ALTER SUBSCRIPTION move ENABLE");
     until_blocking("the subscriber has caught up", || run(check).is_ok());
-    run(finish).unwrap();
+    assert_eq!(run(finish).unwrap().lines().last(), Some("moved"));
 
     let limits = "SELECT compacted.last_value, pruned.last_value, kvdb_kept.last_value FROM kvdb.compacted, kvdb.pruned, kvdb.kvdb_kept";
     assert_eq!(moving.green(limits), moving.server.psql(0, "blue", limits).unwrap());
@@ -353,4 +377,29 @@ async fn the_manuals_move_keeps_leases_and_the_limits_of_the_history() {
     assert!(resumed.is_err_and(|error| matches!(error.kind(), ErrorKind::Compacted { .. })));
     assert!(write(&copy, "setting", "2").await > newest);
     moving.expires_after_an_hour(&copy, "later").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: postgres; run: gate"]
+async fn the_manuals_move_can_be_repeated() {
+    const REFUSED: &str = "NOT moved: stop here";
+    // A newer `pg_dump` writes a setting that the server doesn't know.
+    const NEWER_TOOLS: &str = "pg_dump() { echo 'SET future_timeout = 0;' >sequences.sql; }";
+    let finish = steps_of_the_manual().pop().unwrap();
+    let moving = Move::new().await;
+    moving.source.close().await.unwrap();
+
+    assert_refused(&moving.server, &format!("{NEWER_TOOLS}\n{finish}"), REFUSED);
+    moving.green("ALTER SUBSCRIPTION move RENAME TO other");
+    assert_refused(&moving.server, &finish, REFUSED);
+    moving.green("ALTER SUBSCRIPTION other RENAME TO move");
+
+    for mode in ["set -e", "set +e"] {
+        let output = moving.server.postgres_script(&format!("{mode}\n{finish}")).unwrap();
+        assert_eq!(output.lines().last(), Some("moved"));
+        assert_eq!(moving.green("SELECT count(*) FROM pg_subscription"), "0");
+    }
+    let copy = moving.copy().await;
+    assert_eq!(names(&copy, &KeyRange::all()).await, ["session", "setting"]);
+    moving.expires_after_an_hour(&copy, "session").await;
 }

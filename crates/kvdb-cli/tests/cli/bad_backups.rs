@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
 use kvdb_servers::{Consul, ConsulSetup, Etcd, EtcdSetup, Redis, RedisSetup, ZooKeeper, ZooKeeperSetup};
+use kvdb_test_helpers::until_blocking;
 
 use crate::command::{Kvdb, binary};
 
@@ -12,6 +13,9 @@ const MOVING: &str = include_str!("../../../../docs/moving_and_restoring.md");
 const ETCD: &str = include_str!("../../../../docs/stores/etcd.md");
 const REDIS: &str = include_str!("../../../../docs/stores/redis.md");
 const APP: &str = "redb:app.redb";
+
+/// The settings of a script, which must stop at a failed block, and of a terminal, which must stay open.
+const MODES: [&str; 2] = ["set -e", "set +e"];
 
 /// Scripts that each leave a useless `backup.json`.
 const BAD_SNAPSHOTS: [&str; 5] = [
@@ -29,6 +33,17 @@ fn steps(page: &'static str, heading: &str, text: &str) -> &'static str {
     let section = page.split_once(&format!("# {heading}\n")).unwrap().1;
     let mut blocks = section.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next());
     blocks.find(|block| block.contains(text)).unwrap()
+}
+
+/// Returns the first inline code after the shell block of a section that starts with `start`.
+fn next_step(heading: &str, start: &str) -> &'static str {
+    let section = MOVING.split_once(&format!("# {heading}\n")).unwrap().1;
+    let text = section.split_once("```\n").unwrap().1;
+    text.split('`').find(|code| code.starts_with(start)).unwrap()
+}
+
+fn has_line(output: &[u8], line: &str) -> bool {
+    String::from_utf8_lossy(output).lines().any(|printed| printed == line)
 }
 
 /// A directory, and the variables that the manual's commands use.
@@ -66,6 +81,26 @@ impl Shell {
         String::from_utf8(output.stdout).unwrap()
     }
 
+    /// Checks that `steps` succeed, and that `word` is the last thing they print.
+    #[track_caller]
+    fn assert_says(&self, steps: &str, word: &str) {
+        assert_eq!(self.ok(steps).lines().last(), Some(word));
+    }
+
+    /// Checks that `steps` report a failure, and that they end the shell only under `set -e`.
+    #[track_caller]
+    fn assert_refused(&self, steps: &str) {
+        for mode in MODES {
+            let output = self.run(&format!("{mode}\n{steps}\necho \"continued after $?\""));
+            let errors = String::from_utf8_lossy(&output.stderr);
+            let word = errors.lines().find_map(|line| line.strip_prefix("NOT ")?.strip_suffix(": stop here"));
+            let is_terminal = mode == "set +e";
+            assert!(word.is_some_and(|word| !has_line(&output.stdout, word)), "{mode}\n{steps}: {output:?}");
+            assert_eq!(has_line(&output.stdout, "continued after 1"), is_terminal, "{steps}: {output:?}");
+            assert_eq!(output.status.success(), is_terminal, "{steps}: {output:?}");
+        }
+    }
+
     /// Checks that `steps` fail after each script of `mistakes`, and that the output of `state` stays the same.
     #[track_caller]
     fn assert_harmless(&self, mistakes: &[&str], steps: &str, state: &str) {
@@ -73,9 +108,8 @@ impl Shell {
         assert_ne!(before, "");
         for mistake in mistakes {
             self.ok(mistake);
-            let output = self.run(steps);
-            assert_eq!(self.ok(state), before, "after `{mistake}`: {output:?}");
-            assert!(!output.status.success(), "after `{mistake}`: {output:?}");
+            self.assert_refused(steps);
+            assert_eq!(self.ok(state), before, "after `{mistake}`");
         }
     }
 
@@ -85,15 +119,26 @@ impl Shell {
 }
 
 #[test]
+fn each_step_of_a_move_or_a_restore_reports_a_missing_store() {
+    let variables = ["OLD", "NEW", "STORE", "COPY"].map(|name| format!("{name}='redb:{name}.redb?create=false'"));
+    let shell = Shell::new(&variables.join(" "));
+    let page = MOVING.split_once("## Restore a store's own backup").unwrap().0;
+    // The first block only names the stores.
+    for rest in page.split("```sh\n").skip(2) {
+        shell.assert_refused(rest.split_once("```").unwrap().0);
+    }
+}
+
+#[test]
 fn the_check_of_a_new_backup_requires_keys() {
     let shell = Shell::new("");
     let check = steps(MOVING, "Take a backup", "import");
     for mistake in BAD_SNAPSHOTS {
         shell.ok(mistake);
-        assert!(!shell.run(check).status.success(), "after `{mistake}`");
+        shell.assert_refused(check);
     }
     shell.ok(GOOD_SNAPSHOT);
-    shell.ok(check);
+    shell.assert_says(check, "checked");
 }
 
 #[test]
@@ -104,7 +149,7 @@ fn a_domain_is_emptied_only_for_a_snapshot_with_keys() {
     shell.ok("kvdb --store $STORE put current 1");
     shell.assert_harmless(&BAD_SNAPSHOTS, restore, keys);
     shell.ok(GOOD_SNAPSHOT);
-    shell.ok(restore);
+    shell.assert_says(restore, "restored");
     assert_eq!(shell.ok(keys), "saved\n");
 }
 
@@ -145,12 +190,12 @@ fn a_file_is_replaced_only_by_a_backup_with_keys() {
     ];
     shell.assert_harmless(&mistakes, restore, keys);
     shell.ok("mv good.redb backup.redb");
-    shell.ok(restore);
+    shell.assert_says(restore, "restored");
     assert_eq!(shell.ok(keys), "saved\n");
     assert_eq!(shell.ok("kvdb --store redb:before-restoring/app.redb ls --keys"), "newer\nsaved\n");
 
     shell.ok("rm -r app.redb before-restoring");
-    shell.ok(restore);
+    shell.assert_says(restore, "restored");
     assert_eq!(shell.ok(keys), "saved\n", "a lost file is restored too");
 }
 
@@ -162,9 +207,24 @@ fn a_restore_of_etcd_never_replaces_a_data_directory() {
     let restore = steps(ETCD, "Restoring a snapshot", "etcdutl");
     shell.copy(&etcd.save_snapshot().unwrap(), "no-keys.db");
     shell.ok("cp no-keys.db backup.db");
-    shell.ok(restore);
+    shell.assert_says(restore, "restored");
     let mistakes = ["rm backup.db", ": >backup.db", "cp no-keys.db backup.db"];
     shell.assert_harmless(&mistakes, restore, "cksum restored.etcd/member/*/*");
+
+    // The member starts on its new directory.
+    let kvdb = format!("kvdb --store '{}'", etcd.uri());
+    shell.ok(&format!("rm -r restored.etcd; {kvdb} put saved 1"));
+    let snapshot = etcd.save_snapshot().unwrap();
+    shell.copy(&snapshot, "backup.db");
+    shell.ok(&format!("{kvdb} put newer 1"));
+    shell.assert_says(restore, "restored");
+    let member = etcd.member(0).unwrap();
+    let data = snapshot.with_file_name(member.name());
+    member.kill().unwrap();
+    fs::remove_dir_all(&data).unwrap();
+    shell.ok(&format!("cp -R restored.etcd '{}'", data.display()));
+    member.restart().unwrap();
+    assert_eq!(shell.ok(&format!("{kvdb} ls --keys")), "saved\n");
 }
 
 #[test]
@@ -187,7 +247,8 @@ fn consul_is_restored_only_from_a_snapshot_with_keys() {
     shell.ok(r#"kvdb --store "$STORE" put newer 1"#);
     shell.assert_harmless(&["rm -f backup.snap", ": >backup.snap", "cp no-keys.snap backup.snap"], restore, keys);
     shell.ok("cp good.snap backup.snap");
-    shell.ok(restore);
+    shell.assert_harmless(&["true"], &format!("unset SPARE_ADDR\n{restore}"), keys);
+    shell.assert_says(restore, "restored");
     assert_eq!(shell.ok(keys), "saved\n");
     shell.ok("test -s before-restoring/consul.snap");
 }
@@ -209,12 +270,21 @@ fn zookeepers_data_is_replaced_only_by_a_backup_with_keys() {
     shell.ok(r#"kvdb --store "$SPARE" put saved 1"#);
     shell.assert_harmless(&mistakes[..2], restore, files);
     shell.copy(&spare_data, "backup");
-    shell.ok(restore);
+    shell.assert_says(restore, "restored");
     shell.ok("diff -r backup/version-2 data/version-2; test -s data/before-restoring/version-2/log.ff");
 
     shell.ok("rm -r data/version-2 data/before-restoring");
-    shell.ok(restore);
+    shell.assert_says(restore, "restored");
     shell.ok("diff -r backup/version-2 data/version-2");
+
+    // The server now plays a member of the ensemble, which starts on the restored directory.
+    shell.ok(r#"kvdb --store "$SPARE" put newer 1"#);
+    let member = spare.member(0).unwrap();
+    member.kill().unwrap();
+    fs::remove_dir_all(&spare_data).unwrap();
+    shell.ok(&format!("cp -R data/version-2 '{}'", spare_data.display()));
+    member.restart().unwrap();
+    assert_eq!(shell.ok(r#"kvdb --store "$SPARE" ls --keys"#), "saved\n");
 }
 
 /// The server first plays the spare one, and then the primary that starts on the restored directory.
@@ -237,12 +307,100 @@ fn a_dump_of_redis_is_replaced_only_by_a_backup_with_keys() {
     shell.assert_harmless(&mistakes[..2], restore, files);
     server.redis(0, &["SAVE"]).unwrap();
     shell.copy(&dump, "backup.rdb");
-    shell.ok(restore);
-    assert_eq!(shell.ok("cat before-restoring/data/dump.rdb"), "current\n");
+    shell.assert_says(restore, "restored");
+    assert_eq!(shell.ok("cat before-restoring/dump.rdb"), "current\n");
     member.kill().unwrap();
     fs::copy(shell.kvdb.path("data/dump.rdb"), &dump).unwrap();
     member.restart().unwrap();
     assert_eq!(shell.ok(r#"kvdb --store "$SPARE" ls --keys"#), "saved\n");
+}
+
+/// A stopped Redis primary that has only append-only files, and whose `DATA` is a symbolic link.
+struct RedisRestore {
+    primary: Redis,
+    spare: Redis,
+    shell: Shell,
+}
+
+impl RedisRestore {
+    /// Saves the key `saved` and another app's key in the file `backup`, and then writes the key `newer`.
+    fn new(backup: &str) -> Self {
+        let setup = || RedisSetup::default().without_recovery_delay().config(r#"save """#);
+        let primary = Redis::start(setup().fsync()).unwrap();
+        let spare = Redis::start(setup()).unwrap();
+        let member = primary.member(0).unwrap();
+        let shell = Shell::new(&format!("STORE='{}' SPARE='{}' DATA=data", primary.uri(), spare.uri()));
+        shell.ok(&format!("ln -s '{}' data", primary.redis_dir(0).display()));
+        primary.redis(0, &["SET", "other-app", "kept"]).unwrap();
+        shell.ok(r#"kvdb --store "$STORE" put saved 1"#);
+        primary.redis(0, &["SAVE"]).unwrap();
+        shell.ok(&format!("mv data/dump.rdb {backup}"));
+        shell.ok(r#"kvdb --store "$STORE" put newer 1"#);
+        member.kill().unwrap();
+        Self { primary, spare, shell }
+    }
+
+    /// Follows the page until it says to stop, and restarts the primary. Returns the output of the shell block.
+    fn follow_the_page(&self, mode: &str) -> Output {
+        let backup = self.shell.kvdb.path("backup.rdb");
+        if backup.exists() {
+            fs::copy(backup, self.spare.redis_dir(0).join("dump.rdb")).unwrap();
+            self.spare.member(0).unwrap().restart().unwrap();
+        }
+        let output = self.shell.run(&format!("{mode}\n{}\necho continued", steps(MOVING, "Redis", "backup.rdb")));
+        let is_warned = mode == "set +e" && has_line(&output.stderr, "NOT restored: stop here");
+        let member = self.primary.member(0).unwrap();
+        if has_line(&output.stdout, "continued") && !is_warned {
+            let file = self.primary.redis_conf(0);
+            let usual = fs::read_to_string(&file).unwrap();
+            fs::write(&file, format!("{usual}{}\n", next_step("Redis", "appendonly"))).unwrap();
+            member.restart().unwrap();
+            let command: Vec<_> = next_step("Redis", "CONFIG SET").split_whitespace().collect();
+            self.primary.redis(0, &command).unwrap();
+            until_blocking("the append-only file is written", || {
+                let info = self.primary.redis(0, &["INFO", "persistence"]).unwrap();
+                info.contains("aof_rewrite_in_progress:0") && info.contains("aof_rewrite_scheduled:0")
+            });
+            fs::write(&file, usual).unwrap();
+        }
+        member.restart().unwrap();
+        output
+    }
+
+    #[track_caller]
+    fn assert_keys(&self, keys: &str) {
+        assert_eq!(self.primary.redis(0, &["GET", "other-app"]).unwrap(), "kept", "the other app's key");
+        assert_eq!(self.shell.ok(r#"kvdb --store "$STORE" ls --keys"#), keys);
+    }
+}
+
+#[test]
+#[ignore = "needs: servers; run: gate"]
+fn a_misnamed_backup_stops_the_reader_before_redis_is_emptied() {
+    for mode in MODES {
+        let restore = RedisRestore::new("misnamed.rdb");
+        let output = restore.follow_the_page(mode);
+        restore.assert_keys("newer\nsaved\n");
+        assert!(!has_line(&output.stdout, "restored"), "{mode}: {output:?}");
+    }
+}
+
+#[test]
+#[ignore = "needs: servers; run: gate"]
+fn a_restore_of_redis_can_be_undone_although_its_directory_is_a_link() {
+    for mode in MODES {
+        let restore = RedisRestore::new("backup.rdb");
+        let output = restore.follow_the_page(mode);
+        restore.assert_keys("saved\n");
+        assert_eq!(restore.shell.ok("find before-restoring -type l"), "");
+        assert!(has_line(&output.stdout, "restored"), "{mode}: {output:?}");
+
+        let member = restore.primary.member(0).unwrap();
+        member.kill().unwrap();
+        restore.shell.ok("rm -r data/*; cp -R before-restoring/. data/");
+        member.restart().unwrap();
+        restore.assert_keys("newer\nsaved\n");
+    }
 }
 
 #[test]
@@ -256,6 +414,6 @@ fn a_corrupt_store_on_redis_is_deleted_only_for_a_snapshot_with_keys() {
     assert_eq!(server.redis(0, &["DEL", "kvdb:{store}:names"]).unwrap(), "1");
     shell.assert_harmless(&BAD_SNAPSHOTS, recover, "redis-cli -u $REDIS_URL KEYS '*' | sort");
     shell.ok(GOOD_SNAPSHOT);
-    shell.ok(recover);
+    shell.assert_says(recover, "restored");
     assert_eq!(shell.ok(r#"kvdb --store "$STORE" ls --keys"#), "saved\n");
 }
