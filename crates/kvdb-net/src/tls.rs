@@ -175,6 +175,7 @@ pub fn provider() -> Result<Arc<CryptoProvider>> {
     #[cfg(feature = "tls")]
     return Ok(Arc::new(rustls::crypto::aws_lc_rs::default_provider()));
     #[cfg(all(feature = "tls-ring", not(feature = "tls")))]
+    #[allow(deprecated, reason = "newer versions of rustls discourage ring, but the app has chosen it")]
     return Ok(Arc::new(rustls::crypto::ring::default_provider()));
     #[cfg(not(any(feature = "tls", feature = "tls-ring")))]
     Err(without_tls())
