@@ -13,7 +13,7 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use kvdb_core::backend::Gate;
 use kvdb_core::{Error, ErrorKind, Operation, Result, Retry};
-use kvdb_net::{Attempts, Call as Kind, Health, Lookups, Pool, Server, State, locked};
+use kvdb_net::{Attempts, Call as Kind, Candidate, Health, Lookups, Pool, Server, State, locked};
 
 use crate::address::Address;
 use crate::call::{Call, ReplyRow, number};
@@ -38,6 +38,8 @@ const DEAD: Duration = Duration::from_secs(15);
 const IDLE: Duration = Duration::from_secs(60);
 /// The next host is dialled, too, if the earlier ones have not accepted a login within this time.
 const NEXT_HOST: Duration = Duration::from_millis(500);
+/// How long no dial may end before the failed hosts are redialled.
+const REDIAL_PAUSE: Duration = Duration::from_secs(1);
 /// The pause after a failed attempt to open another connection.
 const PAUSE: Duration = Duration::from_secs(10);
 
@@ -66,6 +68,18 @@ struct Host {
     address: Address,
     health: Health,
     sessions: Sessions,
+}
+
+struct Dialled<'a> {
+    candidate: Candidate<'a, Host>,
+    turn: Turn,
+    connected: Result<Link>,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Turn {
+    First,
+    Again,
 }
 
 impl Server for Host {
@@ -295,32 +309,19 @@ impl Client {
         Ok(link)
     }
 
-    /// Dials the hosts. While one of them waits for the DNS, another may be promoted, so further rounds start concurrently.
+    /// Dials each host, until one takes writes or all have failed.
+    ///
+    /// A slow lookup can keep a dead host's dial open for much longer than `dial_timeout`. Another host may be promoted in
+    /// that time, so the hosts that have failed are *redialled* until every first dial has ended.
     async fn connect(&self) -> Result<Link> {
-        let dial_timeout = self.config.dial_timeout;
-        let has_choice = self.hosts.servers().len() > 1;
-        let mut rounds = FuturesUnordered::new();
-        loop {
-            rounds.push(self.dial_hosts());
-            let is_due = async {
-                tokio::time::sleep(dial_timeout.max(NEXT_HOST)).await;
-                self.lookups.until_unanswered(1, dial_timeout).await
-            };
-            tokio::select! {
-                biased;
-                Some(result) = rounds.next() => return result,
-                _ = is_due, if has_choice => self.gate.check()?,
-            }
-        }
-    }
-
-    async fn dial_hosts(&self) -> Result<Link> {
+        let began = tokio::time::Instant::now();
         let mut failed: Option<Error> = None;
-        let (mut candidates, mut dials) = (self.hosts.candidates().into_iter(), FuturesUnordered::new());
+        let mut candidates = self.hosts.candidates().into_iter();
+        let mut first_dials = candidates.len();
+        let mut to_redial = Vec::new();
+        let mut dials = FuturesUnordered::new();
         loop {
-            if let Some(candidate) = candidates.next() {
-                dials.push(async move { (self.connect_to(candidate.server).await, candidate) });
-            }
+            dials.extend(candidates.next().map(|candidate| self.dial(candidate, Turn::First)));
             let has_untried = candidates.len() > 0;
             let is_rejected = failed.as_ref().is_some_and(|failed| failed.retry() == Retry::Never);
             let stuck = self.lookups.until_stuck(dials.len());
@@ -330,8 +331,15 @@ impl Client {
                 () = tokio::time::sleep(NEXT_HOST), if has_untried => continue,
                 // A name without an answer must not hide a permanent error.
                 () = stuck, if is_rejected && !has_untried => break,
+                () = tokio::time::sleep(REDIAL_PAUSE), if !is_rejected && first_dials > 0 => {
+                    if self.lookups.were_slow_since(began) {
+                        self.gate.check()?;
+                        dials.extend(to_redial.drain(..).map(|candidate| self.dial(candidate, Turn::Again)));
+                    }
+                    continue;
+                }
             };
-            let Some((connected, candidate)) = dialled else { break };
+            let Some(Dialled { candidate, turn, connected }) = dialled else { break };
             let host = candidate.server;
             match connected {
                 Ok(link) => {
@@ -343,8 +351,11 @@ impl Client {
                     candidate.choose();
                     return Ok(link);
                 }
+                Err(error) if turn == Turn::Again && error.retry() != Retry::Never => to_redial.push(candidate),
                 Err(error) => {
                     host.health.failed();
+                    first_dials -= usize::from(turn == Turn::First);
+                    to_redial.push(candidate);
                     // Prefer an error that will repeat, such as a wrong password, to "unreachable".
                     if failed.as_ref().is_none_or(|failed| failed.retry() != Retry::Never) {
                         failed = Some(error);
@@ -353,6 +364,10 @@ impl Client {
             }
         }
         Err(failed.unwrap_or_else(|| kvdb_net::invalid("there are no endpoints")))
+    }
+
+    async fn dial<'a>(&self, candidate: Candidate<'a, Host>, turn: Turn) -> Dialled<'a> {
+        Dialled { connected: self.connect_to(candidate.server).await, candidate, turn }
     }
 
     /// Opens a connection to the first IP address of a host that takes writes.

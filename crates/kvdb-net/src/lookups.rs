@@ -122,6 +122,11 @@ impl Lookups {
         (names.len() >= hosts.max(1)).then(|| Unanswered::error(&names))
     }
 
+    /// Returns whether a slow lookup has been pending at any time since `start`.
+    pub fn were_slow_since(&self, start: Instant) -> bool {
+        locked(&self.records).values().any(|record| record.updated >= start)
+    }
+
     /// Returns whether a name is waiting for a slow answer.
     pub fn is_waiting(&self) -> bool {
         self.unanswered(1, Duration::ZERO).is_some()

@@ -301,3 +301,20 @@ fn a_lookup_does_not_add_to_the_wait_for_a_dead_etcd_member() {
         site.ok(&format!("a.test:{0},b.test:{0},c.test:PORT", dead.port()), &["--timeout", "6900ms", "put", "k", "v"]);
     }
 }
+
+#[test]
+#[ignore = "needs: postgres, root; run: soak-timing"]
+fn a_lookup_does_not_add_to_the_wait_for_a_frozen_postgres_host() {
+    let site = Site::start("postgres");
+    site.dns.slow_down_a_little();
+    let frozen = site.other_host();
+    frozen.stall();
+    // The second host fails its first dial, as a standby does before its promotion.
+    site.proxy.reset_after(0);
+    let standby = site.other_host();
+    let hosts = format!("a.test:{},b.test:{}", frozen.port(), standby.port());
+    let mut get = site.spawn(&hosts, &["--timeout", "6900ms", "ls"]);
+    until("the dial has failed", || (standby.connections() > 0 && standby.open() == 0).then_some(()));
+    site.proxy.heal().unwrap();
+    assert!(until("the command ends", || get.0.try_wait().unwrap()).success(), "{}", site.log());
+}
