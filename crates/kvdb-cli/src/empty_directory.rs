@@ -11,13 +11,13 @@ use tokio::time::timeout;
 
 use crate::key;
 use crate::output::note;
-use crate::store::Context;
+use crate::store::{self, Context};
 
 /// The maximum time that a read for a hint may delay a command.
 pub(crate) const HINT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The advice of the commands that can't take a single key.
-pub(crate) const USE_GET: &str = "read it with `kvdb get`, or name its parent directory";
+pub(crate) const USE_GET: &str = "read it with `kvdb get`";
 
 /// Returns whether a note about this directory would be printed.
 pub(crate) fn is_explained(context: &Context, directory: &str) -> bool {
@@ -30,7 +30,7 @@ pub(crate) async fn explain(context: &Context, stores: &[&Handle], directory: &s
     if !is_explained(context, directory) {
         return;
     }
-    let keys = join_all(stores.iter().map(|kv| key_named(kv, directory))).await;
+    let keys = join_all(stores.iter().map(|kv| key_named(context, kv, directory))).await;
     let reason = match keys.into_iter().flatten().next() {
         Some(pair) => format!("`{}` is a key, not a directory; {advice}", key::short(&pair.key)),
         None => "a directory is matched by its whole name; `kvdb ls --prefix` lists the keys that begin with a text"
@@ -41,15 +41,18 @@ pub(crate) async fn explain(context: &Context, stores: &[&Handle], directory: &s
 
 /// Like [`explain`], for a command that doesn't know whether the directory is empty. Prints a note only if it names a key.
 pub(crate) async fn explain_key(context: &Context, kv: &Handle, directory: &str, advice: &str) {
-    // Some layouts store each directory as an empty key.
     if is_explained(context, directory)
-        && let Some(pair) = key_named(kv, directory).await.filter(|pair| !pair.value.is_empty())
+        && let Some(pair) = key_named(context, kv, directory).await
     {
         let name = key::short(&pair.key);
         note(&format!("`{name}` is a key, and this command covers only the keys below `{name}/`; {advice}"));
     }
 }
 
-async fn key_named(kv: &Handle, directory: &str) -> Option<KvPair> {
-    timeout(HINT_TIMEOUT, kv.get(directory.strip_suffix('/').unwrap_or(directory))).await.ok()?.ok()?
+async fn key_named(context: &Context, kv: &Handle, directory: &str) -> Option<KvPair> {
+    let uri = store::parse(context.uri()).ok()?;
+    // In the layout of other programs, each directory is also an empty key.
+    let is_foreign = uri.conventions().foreign_data.is_some_and(|(option, value)| uri.option(option) == Some(value));
+    let pair = timeout(HINT_TIMEOUT, kv.get(directory.strip_suffix('/').unwrap_or(directory))).await.ok()?.ok()?;
+    pair.filter(|pair| !is_foreign || !pair.value.is_empty())
 }

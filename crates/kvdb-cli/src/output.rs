@@ -110,8 +110,17 @@ pub(crate) fn cannot_write(error: io::Error) -> Failure {
     Failure::Io("cannot write the output".to_owned(), error)
 }
 
+/// Waits for the next item to print. Fails if stdout loses its reader first, as in `kvdb watch k | head -1`.
+pub(crate) async fn while_read<T>(next: impl Future<Output = T>) -> Result<T, Failure> {
+    tokio::select! {
+        biased;
+        item = next => Ok(item),
+        Some(failure) = until_reader_ends() => Err(failure),
+    }
+}
+
 /// Waits until stdout is a pipe without a reader. Returns `None` for a terminal, whose end is reported by a signal.
-pub(crate) async fn until_reader_ends() -> Option<Failure> {
+async fn until_reader_ends() -> Option<Failure> {
     const POLL_INTERVAL: Duration = Duration::from_millis(250);
     let stdout = Some(io::stdout()).filter(|stdout| !stdout.is_terminal())?;
     let mut pipe = [PollFd::new(&stdout, PollFlags::empty())];

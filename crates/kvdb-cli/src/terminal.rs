@@ -37,7 +37,7 @@ pub(crate) fn confirm(action: &str, advice: &str) -> Result<(), Failure> {
 
 /// A progress bar on stderr, hidden if that is not a terminal. Without a total it only counts.
 pub(crate) fn progress_bar(total: Option<u64>, unit: &str) -> ProgressBar {
-    let done = if total.is_some() { "{bar:40} {human_pos}/{human_len}" } else { "{human_pos}" };
+    let done = if total.is_some() { "{wide_bar} {human_pos}/{human_len}" } else { "{human_pos}" };
     let style = ProgressStyle::with_template(&format!("{{elapsed_precise}} {done} {unit}"));
     let style = style.unwrap_or_else(|_| ProgressStyle::default_bar());
     ProgressBar::with_draw_target(total, ProgressDrawTarget::stderr()).with_style(style)

@@ -179,7 +179,7 @@ fn lost(name: &str) -> Failure {
 
 async fn observe(election: Election, limit: Duration, out: Output) -> Result<(), Failure> {
     let mut leaders = outage::outlast(limit, async || Ok(election.observe().await?)).await?;
-    while let Some(leader) = leaders.next().await {
+    while let Some(leader) = crate::output::while_read(leaders.next()).await? {
         let leader = leader?;
         out.print(|| json!({ "leader": leader.as_ref().map(leader_json) }), || leader_line(leader.as_ref()))?;
     }

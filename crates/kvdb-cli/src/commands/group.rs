@@ -140,7 +140,7 @@ impl Join {
 
 async fn watch(group: Membership, out: Output) -> Result<(), Failure> {
     let mut changes = group.watch()?;
-    while let Some(members) = changes.next().await {
+    while let Some(members) = crate::output::while_read(changes.next()).await? {
         let members = members?;
         out.print(
             || json!({ "members": members.iter().map(member_json).collect::<Vec<_>>() }),

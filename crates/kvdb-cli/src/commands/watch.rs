@@ -139,11 +139,7 @@ impl Watch {
             let next = match &burst {
                 Some(burst) if burst.due <= Instant::now() => None,
                 Some(burst) => timeout_at(burst.due, changes.next()).await.ok(),
-                None => tokio::select! {
-                    biased;
-                    next = changes.next() => Some(next),
-                    Some(failure) = output::until_reader_ends() => return Err(failure),
-                },
+                None => Some(output::while_read(changes.next()).await?),
             };
             let Some(next) = next else { return Ok(burst) };
             let Some(event) = next.transpose()? else { return Ok(None) };

@@ -36,6 +36,7 @@ fn an_empty_directory_gets_one_note_at_a_terminal_and_the_same_result() {
         for command in COMMANDS.map(|command| command.replace("NAME", name)) {
             let (ran, shown) = kvdb.run_at_terminal(&words(&command), "");
             assert!(shown.matches(NOTE).count() == 1 && shown.contains(reason), "{command}: {shown}");
+            assert!(!shown.contains("parent"), "a mirror of the parent would delete more: {shown}");
             let piped = kvdb.run(&words(&command));
             assert!(piped.code == ran.code && !piped.err.contains(NOTE), "{command}: {piped:?}");
         }
@@ -65,11 +66,12 @@ fn there_is_no_note_where_it_would_be_wrong_or_redundant() {
 #[test]
 fn a_watch_of_a_tree_mentions_only_a_key_of_that_name() {
     let kvdb = store();
-    for name in ["config/app", "conf"] {
+    kvdb.ok(&["put", "flag", ""]);
+    for name in ["config/app", "flag", "conf"] {
         let mut screen = Screen::start(kvdb.command(&["watch", "--tree", name, "--current"]), 80);
         let shown = screen.read_until("synced");
         screen.interrupt();
         assert_eq!(screen.end().code, 0);
-        assert_eq!(shown.contains("without --tree"), name == "config/app", "{shown}");
+        assert_eq!(shown.contains("without --tree"), name != "conf", "{shown}");
     }
 }

@@ -108,8 +108,9 @@ fn with_prefix_ls_and_watch_take_a_text() {
 fn an_idle_watch_ends_with_its_reader() {
     use std::io::BufRead as _;
     let kvdb = Kvdb::new();
-    let mut watch = kvdb.command(&["watch", "k", "--current"]).spawn().unwrap();
-    let first = std::io::BufReader::new(watch.stdout.take().unwrap()).lines().next().unwrap().unwrap();
-    assert!(first.starts_with("synced"), "{first}");
-    assert_eq!(crate::command::until("the watch ends", || watch.try_wait().unwrap()).code(), Some(141));
+    for arguments in [&["watch", "k", "--current"][..], &["group", "watch", "web"], &["elect", "boss"]] {
+        let mut watch = kvdb.command(arguments).spawn().unwrap();
+        std::io::BufReader::new(watch.stdout.take().unwrap()).lines().next().unwrap().unwrap();
+        assert_eq!(crate::command::until("the watch ends", || watch.try_wait().unwrap()).code(), Some(141));
+    }
 }
