@@ -166,7 +166,9 @@ mod tests {
                 let error = explain(call, cause.clone());
                 assert_eq!((error.kind(), error.retry()), (&kind, retry), "{cause:?} of a {call:?}");
                 let source = error.source().map(ToString::to_string);
-                assert!(source.is_some_and(|source| !error.to_string().contains(&source)), "{error}");
+                // The option's name contains the text of `Cause::Timeout`, but doesn't repeat that cause.
+                let message = error.to_string().replace("`dial_timeout`", "");
+                assert!(source.is_some_and(|source| !message.contains(&source)), "{error}");
             }
         }
     }
