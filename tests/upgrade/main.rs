@@ -162,8 +162,8 @@ fn main() -> ExitCode {
                 scenarios::reopening(&start(first, "a"));
                 Ok(())
             }));
-            if ["etcd", "consul"].contains(&store) && scenarios().any(|(what, _)| *what == DEFAULT_ID) {
-                for layout in ["etcd", "portworx"].into_iter().filter(|layout| *layout != "etcd" || store == "etcd") {
+            if ["etcdv3", "consul"].contains(&store) && scenarios().any(|(what, _)| *what == DEFAULT_ID) {
+                for layout in ["etcd", "portworx"].into_iter().filter(|layout| *layout != "etcd" || store == "etcdv3") {
                     tests.push(Trial::test(format!("{layout} layout: {}", name(DEFAULT_ID)), move || {
                         let server = network::start(store)?;
                         let uri = format!("{}?lock_layout={layout}", server.uri());
