@@ -119,10 +119,13 @@ pub(crate) async fn while_read<T>(next: impl Future<Output = T>) -> Result<T, Fa
     }
 }
 
-/// Waits until stdout is a pipe without a reader. Returns `None` for a terminal, whose end is reported by a signal.
+/// Waits until stdout is an anonymous pipe without a reader.
+///
+/// Returns `None` for any other output, including a FIFO, which another reader can open later.
 async fn until_reader_ends() -> Option<Failure> {
     const POLL_INTERVAL: Duration = Duration::from_millis(250);
-    let stdout = Some(io::stdout()).filter(|stdout| !stdout.is_terminal())?;
+    let target = std::fs::read_link("/proc/self/fd/1").ok()?;
+    let stdout = target.to_str()?.starts_with("pipe:").then(io::stdout)?;
     let mut pipe = [PollFd::new(&stdout, PollFlags::empty())];
     while !pipe[0].revents().contains(PollFlags::ERR) {
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -114,3 +114,36 @@ fn an_idle_watch_ends_with_its_reader() {
         assert_eq!(crate::command::until("the watch ends", || watch.try_wait().unwrap()).code(), Some(141));
     }
 }
+
+#[cfg(target_os = "linux")]
+#[test]
+fn an_idle_watch_survives_between_two_readers_of_a_fifo() {
+    use std::fs::File;
+    use std::io::{BufRead as _, BufReader, Read};
+
+    fn first_line(reader: impl Read) -> String {
+        BufReader::new(reader).lines().next().unwrap().unwrap()
+    }
+
+    let kvdb = Kvdb::new();
+    let arguments = ["watch", "k", "--current"];
+    let fifo = kvdb.path("fifo");
+    assert!(std::process::Command::new("mkfifo").arg(&fifo).status().unwrap().success());
+    // Opening it only for reading would block until there is a writer.
+    let reader = File::options().read(true).write(true).open(&fifo).unwrap();
+    let mut watch = kvdb.command(&arguments).stdout(File::create(&fifo).unwrap()).spawn().unwrap();
+    first_line(reader);
+
+    // The FIFO has no reader for as long as another watch takes to notice a closed pipe.
+    let mut piped = kvdb.command(&arguments).spawn().unwrap();
+    first_line(piped.stdout.take().unwrap());
+    until("the piped watch ends", || piped.try_wait().unwrap());
+    assert_eq!(watch.try_wait().unwrap(), None);
+
+    let reader = File::open(&fifo).unwrap();
+    kvdb.ok(&["put", "k", "v"]);
+    let event = first_line(reader);
+    watch.kill().unwrap();
+    watch.wait().unwrap();
+    assert_eq!(event, "put\tk\t2\tv");
+}
