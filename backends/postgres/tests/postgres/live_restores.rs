@@ -260,11 +260,15 @@ async fn the_manual_replaces_the_rows_only_with_a_dump_that_has_keys() {
     let shop = Shop::without_tables().await;
     let steps = first_block("Restoring only the rows");
     let only_psql = steps.split_once("&&").unwrap().1;
+    let from_plain = format!("{} &&{only_psql}", inline_code("grep "));
+    let truncate = "pg_restore --data-only --file=good.sql good.dump; sed '/setval/,$d' good.sql >rows.sql";
     for level in [4, 3] {
         shop.create_store_and_dumps(level).await;
         shop.assert_harmless(&BAD_DUMPS, steps).await;
         shop.assert_harmless(&["rm rows.sql", ": >rows.sql"], only_psql).await;
+        shop.assert_harmless(&[truncate], &from_plain).await;
         shop.assert_restores(steps).await;
+        shop.assert_restores(&from_plain).await;
         shop.sql("DROP SCHEMA kvdb CASCADE");
     }
 }
@@ -315,12 +319,20 @@ async fn the_manual_replaces_the_database_only_with_a_dump_that_has_keys() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs: postgres; run: gate"]
-async fn the_manual_restores_a_converted_plain_dump() {
+async fn the_manual_converts_a_plain_dump_only_if_it_is_complete() {
     let shop = Shop::without_tables().await;
     shop.create_store_and_dumps(4).await;
-    shop.run("pg_restore --file=backup.sql good.dump; createdb scratch").await;
-    shop.run(inline_code("psql --set")).await;
-    shop.run("pg_dump --format=custom --file=good.dump scratch").await;
+    let steps = first_block("Restoring a dump");
+    shop.run("pg_restore --file=good.sql good.dump; sed '/^COPY kvdb.meta/q' good.sql >backup.sql").await;
+    assert_refused(&shop.0, steps, "NOT converted: stop here");
+
+    shop.run("cp good.sql backup.sql; echo another backup >backup.dump").await;
+    assert_refused(&shop.0, steps, "NOT converted: stop here");
+    assert_eq!(shop.run("cat backup.dump").await, "another backup");
+
+    shop.run("rm backup.dump").await;
+    assert_eq!(shop.run(steps).await.lines().last(), Some("converted"));
+    shop.run("mv backup.dump good.dump").await;
     shop.assert_restores(first_block("Restoring only the store")).await;
 }
 
