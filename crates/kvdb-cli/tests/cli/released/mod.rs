@@ -90,6 +90,11 @@ fn scripts_of_0_1_9_work() {
 }
 
 #[test]
+fn scripts_of_0_1_10_work() {
+    replay(include_str!("0.1.10.txt"), &FILE);
+}
+
+#[test]
 #[ignore = "needs: servers; run: gate"]
 fn scripts_of_75ab508_and_48c1b1e_work_on_servers() {
     let etcd = Etcd::start(EtcdSetup::default().auth()).unwrap();
@@ -122,6 +127,7 @@ fn scripts_that_administer_etcd_work() {
     let variables = [("KVDB_URL", &*uri), ("KVDB_PASSWORD", ROOT.1), ("ENDPOINT", &endpoint), ("SILENT", &silent)];
     replay(include_str!("etcd.txt"), &variables);
     replay(include_str!("0.1.6-etcd.txt"), &variables);
+    replay(include_str!("0.1.10-etcd.txt"), &variables);
 }
 
 #[test]
