@@ -47,8 +47,8 @@ struct Record {
     host: String,
     /// `None` if the DNS has just answered.
     unanswered_since: Option<Instant>,
-    /// After a slow answer, the time until which the next answer may still be on its way.
-    next_answer_by: Option<Instant>,
+    /// How long a lookup can be expected to take, given the last answer. Zero if there was no recent answer.
+    patience: Duration,
     updated: Instant,
 }
 
@@ -81,7 +81,7 @@ impl Lookups {
         }
         if let Some(record) = locked(&self.records).get_mut(&endpoint.authority()) {
             record.unanswered_since = None;
-            record.next_answer_by = Some(Instant::now() + took + ANSWER_SPREAD);
+            record.patience = took + ANSWER_SPREAD;
         }
         result.map_err(|error| io::Error::other(format!("the DNS lookup of `{host}` failed: {error}")).into())
     }
@@ -100,8 +100,12 @@ impl Lookups {
     fn note_pending(&self, endpoint: &Endpoint, began: Instant) {
         let updated = Instant::now();
         let mut records = locked(&self.records);
-        records.retain(|_, record| record.updated.elapsed() < RECORD_TTL);
-        let new = || Record { host: endpoint.host.clone(), unanswered_since: None, next_answer_by: None, updated };
+        records.retain(|_, record| {
+            // An answer is followed by a dial, so the retry's lookup starts that much later.
+            let dial = if record.unanswered_since.is_none() { self.dial_timeout } else { Duration::ZERO };
+            record.updated.elapsed().saturating_sub(dial) < RECORD_TTL
+        });
+        let new = || Record { host: endpoint.host.clone(), unanswered_since: None, patience: Duration::ZERO, updated };
         let record = records.entry(endpoint.authority()).or_insert_with(new);
         let overdue_at = record.unanswered_since.get_or_insert(began).checked_add(self.dial_timeout);
         let has_become_overdue = overdue_at.is_some_and(|at| record.updated < at && at <= updated);
@@ -148,10 +152,10 @@ impl Lookups {
         self.until_unanswered(hosts, self.dial_timeout).await;
     }
 
-    /// Returns an error if at least `hosts` names are *silent*: they are unanswered, and haven't just had an answer. After an
+    /// Returns an error if at least `hosts` names are *silent*: unanswered for longer than a recent answer took. After an
     /// answer, a call is retrying because of another error, such as a refused connection, which is the one to report.
     fn silent(&self, hosts: usize) -> Option<ConnectError> {
-        self.find(hosts, |record, _| record.next_answer_by < Some(Instant::now()))
+        self.find(hosts, |record, since| since.elapsed() >= record.patience)
     }
 
     /// Waits until a name is silent.
@@ -293,5 +297,25 @@ mod tests {
         let lookups = Lookups::new(2 * SECOND);
         call(&lookups, 9 * SECOND, SECOND).await.unwrap();
         call(&lookups, SECOND / 2, SECOND).await.unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_answer_is_remembered_for_the_length_of_a_failed_dial() {
+        let dial_timeout = 5 * SECOND;
+        let lookups = Lookups::new(dial_timeout);
+        call(&lookups, 9 * SECOND, SECOND).await.unwrap();
+        sleep(dial_timeout).await;
+        call(&lookups, SECOND / 2, SECOND).await.unwrap();
+        sleep(dial_timeout + RECORD_TTL).await;
+        call(&lookups, SECOND / 2, SECOND).await.unwrap_err();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_name_is_blamed_once_it_is_slower_than_its_last_answer() {
+        let lookups = Lookups::new(2 * SECOND);
+        call(&lookups, 9 * SECOND, SECOND).await.unwrap();
+        let began = Instant::now();
+        call(&lookups, SECOND / 2, 99 * SECOND).await.unwrap_err();
+        assert_eq!(began.elapsed().as_secs(), 2);
     }
 }
