@@ -318,3 +318,21 @@ fn a_lookup_does_not_add_to_the_wait_for_a_frozen_postgres_host() {
     site.proxy.heal().unwrap();
     assert!(until("the command ends", || get.0.try_wait().unwrap()).success(), "{}", site.log());
 }
+
+#[test]
+#[ignore = "needs: postgres, root; run: soak-timing"]
+fn a_frozen_redial_does_not_hide_a_recovered_postgres_host() {
+    let site = Site::start("postgres");
+    site.dns.slow_down_a_little();
+    let primary = site.other_host();
+    primary.stall();
+    let standby = site.other_host();
+    standby.reset_after(0);
+    let mut ls = site.spawn(&format!("a.test:{},b.test:{}", primary.port(), standby.port()), &["ls"]);
+    until("a redial has failed", || (standby.connections() > 1 && standby.open() == 0).then_some(()));
+    standby.heal().unwrap();
+    standby.stall();
+    until("the primary is dialled again", || (primary.connections() > 1).then_some(()));
+    primary.heal().unwrap();
+    assert!(until("the command ends", || ls.0.try_wait().unwrap()).success(), "{}", site.log());
+}
