@@ -47,6 +47,8 @@ struct Record {
     host: String,
     /// `None` if the DNS has just answered.
     unanswered_since: Option<Instant>,
+    /// After a slow answer, the time until which the next answer may still be on its way.
+    next_answer_by: Option<Instant>,
     /// How long a lookup can be expected to take, given the last answer. Zero if there was no recent answer.
     patience: Duration,
     updated: Instant,
@@ -82,6 +84,7 @@ impl Lookups {
         if let Some(record) = locked(&self.records).get_mut(&endpoint.authority()) {
             record.unanswered_since = None;
             record.patience = took + ANSWER_SPREAD;
+            record.next_answer_by = Some(Instant::now() + record.patience);
         }
         result.map_err(|error| io::Error::other(format!("the DNS lookup of `{host}` failed: {error}")).into())
     }
@@ -105,7 +108,13 @@ impl Lookups {
             let dial = if record.unanswered_since.is_none() { self.dial_timeout } else { Duration::ZERO };
             record.updated.elapsed().saturating_sub(dial) < RECORD_TTL
         });
-        let new = || Record { host: endpoint.host.clone(), unanswered_since: None, patience: Duration::ZERO, updated };
+        let new = || Record {
+            host: endpoint.host.clone(),
+            unanswered_since: None,
+            next_answer_by: None,
+            patience: Duration::ZERO,
+            updated,
+        };
         let record = records.entry(endpoint.authority()).or_insert_with(new);
         let overdue_at = record.unanswered_since.get_or_insert(began).checked_add(self.dial_timeout);
         let has_become_overdue = overdue_at.is_some_and(|at| record.updated < at && at <= updated);
@@ -152,21 +161,18 @@ impl Lookups {
         self.until_unanswered(hosts, self.dial_timeout).await;
     }
 
-    /// Returns an error if at least `hosts` names are *silent*: unanswered for longer than a recent answer took. After an
-    /// answer, a call is retrying because of another error, such as a refused connection, which is the one to report.
-    fn silent(&self, hosts: usize) -> Option<ConnectError> {
-        self.find(hosts, |record, since| since.elapsed() >= record.patience)
-    }
-
-    /// Waits until a name is silent.
+    /// Waits until a name is unanswered and hasn't just had an answer, so that the caller should retry its other hosts.
     pub async fn until_silent(&self) -> ConnectError {
-        poll(|| self.silent(1)).await
+        poll(|| self.find(1, |record, _| record.next_answer_by < Some(Instant::now()))).await
     }
 
-    /// Returns an error if the current call's deadline has passed, and at least `hosts` names are silent.
+    /// Returns an error if the current call's deadline has passed, and at least `hosts` names are unanswered.
+    ///
+    /// A name doesn't count while its lookup is no slower than a recent answer. The call is then retrying because of another
+    /// error, such as a refused connection, which is the one to report.
     pub fn late(&self, hosts: usize) -> Option<ConnectError> {
         Self::deadline().filter(|deadline| *deadline <= Instant::now())?;
-        self.silent(hosts)
+        self.find(hosts, |record, since| since.elapsed() >= record.patience)
     }
 
     /// Waits until [`Lookups::late`] returns an error. If a call waited for its whole timeout instead, its error would blame
@@ -317,5 +323,15 @@ mod tests {
         let began = Instant::now();
         call(&lookups, SECOND / 2, 99 * SECOND).await.unwrap_err();
         assert_eq!(began.elapsed().as_secs(), 2);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_answer_before_a_failed_dial_does_not_delay_failover() {
+        let dial_timeout = 2 * SECOND;
+        let lookups = Lookups::new(dial_timeout);
+        call(&lookups, 9 * SECOND, SECOND).await.unwrap();
+        sleep(dial_timeout).await;
+        let (_, silent) = tokio::join!(call(&lookups, 9 * SECOND, SECOND), timeout(SECOND, lookups.until_silent()));
+        assert!(silent.is_ok());
     }
 }
