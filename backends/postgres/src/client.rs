@@ -38,7 +38,7 @@ const DEAD: Duration = Duration::from_secs(15);
 const IDLE: Duration = Duration::from_secs(60);
 /// The next host is dialled, too, if the earlier ones have not accepted a login within this time.
 const NEXT_HOST: Duration = Duration::from_millis(500);
-/// The minimum time between two redials of the failed hosts.
+/// How long no dial may end before the failed hosts are redialled.
 const REDIAL_PAUSE: Duration = Duration::from_secs(1);
 /// The pause after a failed attempt to open another connection.
 const PAUSE: Duration = Duration::from_secs(10);
@@ -312,20 +312,28 @@ impl Client {
     /// Dials each host, until one takes writes or all have failed.
     ///
     /// A slow lookup can keep a dead host's dial open for much longer than `dial_timeout`. Another host may be promoted in
-    /// that time, so the hosts that have failed are *redialled* until every first dial has ended. Pending redials are
-    /// then dropped, because waiting for them would delay the next attempt on all the other hosts.
+    /// that time, so the hosts that have failed are *redialled* until every first dial has ended.
+    ///
+    /// A redial that is still pending then may be about to succeed, but may also hang. The other hosts therefore get a second
+    /// round of first dials beside it. There is no third round, so that the caller gets an error.
     async fn connect(&self) -> Result<Link> {
         let began = tokio::time::Instant::now();
         let mut failed: Option<Error> = None;
         let mut candidates = self.hosts.candidates().into_iter();
         let mut first_dials = candidates.len();
         let mut to_redial = Vec::new();
-        let mut redial_at = began + REDIAL_PAUSE;
+        let mut is_first_round = true;
         let mut dials = FuturesUnordered::new();
-        while first_dials > 0 {
+        loop {
             dials.extend(candidates.next().map(|candidate| self.dial(candidate, Turn::First)));
             let has_untried = candidates.len() > 0;
             let is_rejected = failed.as_ref().is_some_and(|failed| failed.retry() == Retry::Never);
+            if is_first_round && first_dials == 0 && !dials.is_empty() && !is_rejected {
+                self.gate.check()?;
+                is_first_round = false;
+                first_dials = to_redial.len();
+                dials.extend(to_redial.drain(..).map(|candidate| self.dial(candidate, Turn::First)));
+            }
             let stuck = self.lookups.until_stuck(dials.len());
             let dialled = tokio::select! {
                 biased;
@@ -333,8 +341,7 @@ impl Client {
                 () = tokio::time::sleep(NEXT_HOST), if has_untried => continue,
                 // A name without an answer must not hide a permanent error.
                 () = stuck, if is_rejected && !has_untried => break,
-                () = tokio::time::sleep_until(redial_at), if !is_rejected && !has_untried && !to_redial.is_empty() => {
-                    redial_at = tokio::time::Instant::now() + REDIAL_PAUSE;
+                () = tokio::time::sleep(REDIAL_PAUSE), if !is_rejected && first_dials > 0 => {
                     if self.lookups.were_slow_since(began) {
                         self.gate.check()?;
                         dials.extend(to_redial.drain(..).map(|candidate| self.dial(candidate, Turn::Again)));

@@ -336,3 +336,20 @@ fn a_frozen_redial_does_not_hide_a_recovered_postgres_host() {
     primary.heal().unwrap();
     assert!(until("the command ends", || ls.0.try_wait().unwrap()).success(), "{}", site.log());
 }
+
+#[test]
+#[ignore = "needs: postgres, root; run: soak-timing"]
+fn a_redial_outlasts_the_dial_of_a_frozen_postgres_host() {
+    let site = Site::start("postgres");
+    site.dns.slow_down();
+    let frozen = site.other_host();
+    frozen.stall();
+    let standby = site.other_host();
+    standby.reset_after(0);
+    let hosts = format!("a.test:{},b.test:{}", frozen.port(), standby.port());
+    // This leaves time for two consecutive lookups, but not for three.
+    let mut ls = site.spawn(&hosts, &["--timeout", "14900ms", "ls"]);
+    until("the dial has failed", || (standby.connections() > 0 && standby.open() == 0).then_some(()));
+    standby.heal().unwrap();
+    assert!(until("the command ends", || ls.0.try_wait().unwrap()).success(), "{}", site.log());
+}
