@@ -72,14 +72,7 @@ struct Host {
 
 struct Dialled<'a> {
     candidate: Candidate<'a, Host>,
-    turn: Turn,
     connected: Result<Link>,
-}
-
-#[derive(Clone, Copy, PartialEq)]
-enum Turn {
-    First,
-    Again,
 }
 
 impl Server for Host {
@@ -312,45 +305,46 @@ impl Client {
     /// Dials each host, until one takes writes or all have failed.
     ///
     /// A slow lookup can keep a dead host's dial open for much longer than `dial_timeout`. Another host may be promoted in
-    /// that time, so the hosts that have failed are *redialled* until every first dial has ended.
+    /// that time, so the hosts that have failed are *redialled* until the *round* ends, which is when every host has failed.
     ///
-    /// A redial that is still pending then may be about to succeed, but may also hang. The other hosts therefore get a second
-    /// round of first dials beside it. There is no third round, so that the caller gets an error.
+    /// A redial that is still pending then may be about to succeed, but may also hang, so it is carried over into a second
+    /// round. There is no third round, so that the caller gets an error.
     async fn connect(&self) -> Result<Link> {
         let began = tokio::time::Instant::now();
         let mut failed: Option<Error> = None;
         let mut candidates = self.hosts.candidates().into_iter();
-        let mut first_dials = candidates.len();
+        let mut awaited = self.hosts.servers().to_vec();
         let mut to_redial = Vec::new();
         let mut is_first_round = true;
         let mut dials = FuturesUnordered::new();
         loop {
-            dials.extend(candidates.next().map(|candidate| self.dial(candidate, Turn::First)));
+            dials.extend(candidates.next().map(|candidate| self.dial(candidate)));
             let has_untried = candidates.len() > 0;
             let is_rejected = failed.as_ref().is_some_and(|failed| failed.retry() == Retry::Never);
-            if is_first_round && first_dials == 0 && !dials.is_empty() && !is_rejected {
+            if is_first_round && awaited.is_empty() && !dials.is_empty() && !is_rejected {
                 self.gate.check()?;
                 is_first_round = false;
-                first_dials = to_redial.len();
-                dials.extend(to_redial.drain(..).map(|candidate| self.dial(candidate, Turn::First)));
+                awaited = self.hosts.servers().to_vec();
+                dials.extend(to_redial.drain(..).map(|candidate| self.dial(candidate)));
             }
             let stuck = self.lookups.until_stuck(dials.len());
             let dialled = tokio::select! {
                 biased;
                 dialled = dials.next() => dialled,
                 () = tokio::time::sleep(NEXT_HOST), if has_untried => continue,
-                // A name without an answer must not hide a permanent error.
-                () = stuck, if is_rejected && !has_untried => break,
-                () = tokio::time::sleep(REDIAL_PAUSE), if !is_rejected && first_dials > 0 => {
+                // A name without an answer must not hide a permanent error, or hold up the next attempt.
+                () = stuck, if (is_rejected && !has_untried) || awaited.is_empty() => break,
+                () = tokio::time::sleep(REDIAL_PAUSE), if !is_rejected && !awaited.is_empty() => {
                     if self.lookups.were_slow_since(began) {
                         self.gate.check()?;
-                        dials.extend(to_redial.drain(..).map(|candidate| self.dial(candidate, Turn::Again)));
+                        dials.extend(to_redial.drain(..).map(|candidate| self.dial(candidate)));
                     }
                     continue;
                 }
             };
-            let Some(Dialled { candidate, turn, connected }) = dialled else { break };
+            let Some(Dialled { candidate, connected }) = dialled else { break };
             let host = candidate.server;
+            let was_awaited = awaited.extract_if(.., |other| Arc::ptr_eq(other, host)).count() > 0;
             match connected {
                 Ok(link) => {
                     host.health.replied();
@@ -361,10 +355,9 @@ impl Client {
                     candidate.choose();
                     return Ok(link);
                 }
-                Err(error) if turn == Turn::Again && error.retry() != Retry::Never => to_redial.push(candidate),
+                Err(error) if !was_awaited && error.retry() != Retry::Never => to_redial.push(candidate),
                 Err(error) => {
                     host.health.failed();
-                    first_dials -= usize::from(turn == Turn::First);
                     to_redial.push(candidate);
                     // Prefer an error that will repeat, such as a wrong password, to "unreachable".
                     if failed.as_ref().is_none_or(|failed| failed.retry() != Retry::Never) {
@@ -376,8 +369,8 @@ impl Client {
         Err(failed.unwrap_or_else(|| kvdb_net::invalid("there are no endpoints")))
     }
 
-    async fn dial<'a>(&self, candidate: Candidate<'a, Host>, turn: Turn) -> Dialled<'a> {
-        Dialled { connected: self.connect_to(candidate.server).await, candidate, turn }
+    async fn dial<'a>(&self, candidate: Candidate<'a, Host>) -> Dialled<'a> {
+        Dialled { connected: self.connect_to(candidate.server).await, candidate }
     }
 
     /// Opens a connection to the first IP address of a host that takes writes.

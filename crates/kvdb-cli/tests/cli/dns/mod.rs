@@ -353,3 +353,22 @@ fn a_redial_outlasts_the_dial_of_a_frozen_postgres_host() {
     standby.heal().unwrap();
     assert!(until("the command ends", || ls.0.try_wait().unwrap()).success(), "{}", site.log());
 }
+
+#[test]
+#[ignore = "needs: postgres, root; run: soak-timing"]
+fn a_redial_of_a_silent_name_does_not_hide_a_recovered_postgres_host() {
+    let site = Site::start("postgres");
+    site.dns.slow_down_a_little();
+    let down = site.other_host();
+    down.reset_after(0);
+    let primary = site.other_host();
+    primary.stall();
+    let mut ls = site.spawn(&format!("a.test:{},127.0.0.1:{}", down.port(), primary.port()), &["ls"]);
+    until("the first host is dialled", || (down.connections() > 0).then_some(()));
+    site.dns.slow_down();
+    site.dns.zone().losses = usize::MAX;
+    until("the primary is dialled again", || (primary.connections() > 1).then_some(()));
+    primary.reset();
+    primary.heal().unwrap();
+    assert!(until("the command ends", || ls.0.try_wait().unwrap()).success(), "{}", site.log());
+}
