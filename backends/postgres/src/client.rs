@@ -334,6 +334,7 @@ impl Client {
                 () = tokio::time::sleep(NEXT_HOST), if has_untried => continue,
                 // A name without an answer must not hide a permanent error, or hold up the next attempt.
                 () = stuck, if (is_rejected && !has_untried) || awaited.is_empty() => break,
+                () = self.grace_period(), if awaited.is_empty() => break,
                 () = tokio::time::sleep(REDIAL_PAUSE), if !is_rejected && !awaited.is_empty() => {
                     if self.lookups.were_slow_since(began) {
                         self.gate.check()?;
@@ -367,6 +368,14 @@ impl Client {
             }
         }
         Err(failed.unwrap_or_else(|| kvdb_net::invalid("there are no endpoints")))
+    }
+
+    /// Waits for the lookups of the last redials, but not for a host that hangs, because no other host is dialled meanwhile.
+    async fn grace_period(&self) {
+        tokio::time::sleep(NEXT_HOST).await;
+        while self.lookups.is_waiting() {
+            tokio::time::sleep(NEXT_HOST).await;
+        }
     }
 
     async fn dial<'a>(&self, candidate: Candidate<'a, Host>) -> Dialled<'a> {

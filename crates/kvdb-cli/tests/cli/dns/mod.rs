@@ -1,6 +1,7 @@
 //! Tests slow and silent name servers through the system's resolver.
 
 mod name_server;
+mod redial;
 
 use std::fs::{File, read_to_string};
 use std::net::Ipv4Addr;
@@ -300,75 +301,4 @@ fn a_lookup_does_not_add_to_the_wait_for_a_dead_etcd_member() {
     for _ in 0..8 {
         site.ok(&format!("a.test:{0},b.test:{0},c.test:PORT", dead.port()), &["--timeout", "6900ms", "put", "k", "v"]);
     }
-}
-
-#[test]
-#[ignore = "needs: postgres, root; run: soak-timing"]
-fn a_lookup_does_not_add_to_the_wait_for_a_frozen_postgres_host() {
-    let site = Site::start("postgres");
-    site.dns.slow_down_a_little();
-    let frozen = site.other_host();
-    frozen.stall();
-    // The second host fails its first dial, as a standby does before its promotion.
-    site.proxy.reset_after(0);
-    let standby = site.other_host();
-    let hosts = format!("a.test:{},b.test:{}", frozen.port(), standby.port());
-    let mut get = site.spawn(&hosts, &["--timeout", "6900ms", "ls"]);
-    until("the dial has failed", || (standby.connections() > 0 && standby.open() == 0).then_some(()));
-    site.proxy.heal().unwrap();
-    assert!(until("the command ends", || get.0.try_wait().unwrap()).success(), "{}", site.log());
-}
-
-#[test]
-#[ignore = "needs: postgres, root; run: soak-timing"]
-fn a_frozen_redial_does_not_hide_a_recovered_postgres_host() {
-    let site = Site::start("postgres");
-    site.dns.slow_down_a_little();
-    let primary = site.other_host();
-    primary.stall();
-    let standby = site.other_host();
-    standby.reset_after(0);
-    let mut ls = site.spawn(&format!("a.test:{},b.test:{}", primary.port(), standby.port()), &["ls"]);
-    until("a redial has failed", || (standby.connections() > 1 && standby.open() == 0).then_some(()));
-    standby.heal().unwrap();
-    standby.stall();
-    until("the primary is dialled again", || (primary.connections() > 1).then_some(()));
-    primary.heal().unwrap();
-    assert!(until("the command ends", || ls.0.try_wait().unwrap()).success(), "{}", site.log());
-}
-
-#[test]
-#[ignore = "needs: postgres, root; run: soak-timing"]
-fn a_redial_outlasts_the_dial_of_a_frozen_postgres_host() {
-    let site = Site::start("postgres");
-    site.dns.slow_down();
-    let frozen = site.other_host();
-    frozen.stall();
-    let standby = site.other_host();
-    standby.reset_after(0);
-    let hosts = format!("a.test:{},b.test:{}", frozen.port(), standby.port());
-    // This leaves time for two consecutive lookups, but not for three.
-    let mut ls = site.spawn(&hosts, &["--timeout", "14900ms", "ls"]);
-    until("the dial has failed", || (standby.connections() > 0 && standby.open() == 0).then_some(()));
-    standby.heal().unwrap();
-    assert!(until("the command ends", || ls.0.try_wait().unwrap()).success(), "{}", site.log());
-}
-
-#[test]
-#[ignore = "needs: postgres, root; run: soak-timing"]
-fn a_redial_of_a_silent_name_does_not_hide_a_recovered_postgres_host() {
-    let site = Site::start("postgres");
-    site.dns.slow_down_a_little();
-    let down = site.other_host();
-    down.reset_after(0);
-    let primary = site.other_host();
-    primary.stall();
-    let mut ls = site.spawn(&format!("a.test:{},127.0.0.1:{}", down.port(), primary.port()), &["ls"]);
-    until("the first host is dialled", || (down.connections() > 0).then_some(()));
-    site.dns.slow_down();
-    site.dns.zone().losses = usize::MAX;
-    until("the primary is dialled again", || (primary.connections() > 1).then_some(()));
-    primary.reset();
-    primary.heal().unwrap();
-    assert!(until("the command ends", || ls.0.try_wait().unwrap()).success(), "{}", site.log());
 }
