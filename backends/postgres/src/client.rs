@@ -370,11 +370,16 @@ impl Client {
         Err(failed.unwrap_or_else(|| kvdb_net::invalid("there are no endpoints")))
     }
 
-    /// Waits for the lookups of the last redials, but not for a host that hangs, because no other host is dialled meanwhile.
+    /// Gives the last redials time for their lookups, and then for a prompt login.
+    ///
+    /// No other host is dialled meanwhile, so a slower login is left to the next attempt.
     async fn grace_period(&self) {
-        tokio::time::sleep(NEXT_HOST).await;
-        while self.lookups.is_waiting() {
+        loop {
+            let began = tokio::time::Instant::now();
             tokio::time::sleep(NEXT_HOST).await;
+            if !self.lookups.were_slow_since(began) {
+                return;
+            }
         }
     }
 
