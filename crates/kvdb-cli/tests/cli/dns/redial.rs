@@ -94,3 +94,27 @@ fn a_frozen_redial_does_not_hold_up_the_next_attempt_on_postgres() {
     primary.heal().unwrap();
     assert!(until("the command ends", || ls.0.try_wait().unwrap()).success());
 }
+
+#[test]
+#[ignore = "needs: postgres, root; run: soak-timing"]
+fn an_attempt_on_postgres_waits_for_the_lookup_of_its_last_redial() {
+    let site = Site::start("postgres");
+    site.dns.slow_down_a_little();
+    let primary = site.other_host();
+    primary.stall();
+    let standby = site.other_host();
+    standby.stall();
+    // The primary needs no lookup, so another attempt would reach it before the standby.
+    let uri = site.uri(&format!("127.0.0.1:{},b.test:{}", primary.port(), standby.port())) + "&dial_timeout=10m";
+    let mut ls = Background(site.dns.command(&uri, &["--timeout", "10m", "ls"]).spawn().unwrap());
+    for round in 1..=2 {
+        until("both hosts are dialled", || (primary.connections() == round && standby.open() > 0).then_some(()));
+        site.dns.zone().losses = 1;
+        standby.reset();
+        until("the redial's lookup is pending", || (site.dns.zone().losses == 0).then_some(()));
+        primary.reset();
+    }
+    standby.heal().unwrap();
+    assert!(until("the command ends", || ls.0.try_wait().unwrap()).success());
+    assert_eq!(primary.connections(), 2, "the redial was dropped");
+}
