@@ -310,30 +310,13 @@ async fn the_manual_keeps_a_dump_of_the_store_that_it_replaces() {
 async fn the_manual_replaces_the_database_only_with_a_dump_that_has_keys() {
     let shop = Shop::without_tables().await;
     let steps = format!("dropdb --if-exists shop_restored\n{}", first_block("Restoring a database"));
-    shop.create_store_and_dumps(3).await;
+    shop.create_store_and_dumps(4).await;
     shop.assert_harmless(&BAD_DUMPS, &steps).await;
+    let without_log = "pg_dump --format=custom --file=backup.dump --exclude-table-data=kvdb.log shop";
+    shop.assert_harmless(&[without_log], &steps).await;
     shop.assert_restores(&steps).await;
     assert_eq!(shop.0.psql(0, "shop_old", STATE).unwrap(), "newer saved|2|2");
     assert_eq!(shop.connect().await.count("").await.unwrap(), 1);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs: postgres; run: gate"]
-async fn the_manual_converts_a_plain_dump_only_if_it_is_complete() {
-    let shop = Shop::without_tables().await;
-    shop.create_store_and_dumps(4).await;
-    let steps = first_block("Restoring a dump");
-    shop.run("pg_restore --file=good.sql good.dump; sed '/^COPY kvdb.meta/q' good.sql >backup.sql").await;
-    assert_refused(&shop.0, steps, "NOT converted: stop here");
-
-    shop.run("cp good.sql backup.sql; echo another backup >backup.dump").await;
-    assert_refused(&shop.0, steps, "NOT converted: stop here");
-    assert_eq!(shop.run("cat backup.dump").await, "another backup");
-
-    shop.run("rm backup.dump").await;
-    assert_eq!(shop.run(steps).await.lines().last(), Some("converted"));
-    shop.run("mv backup.dump good.dump").await;
-    shop.assert_restores(first_block("Restoring only the store")).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

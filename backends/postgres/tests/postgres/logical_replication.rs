@@ -367,6 +367,8 @@ async fn the_manuals_move_keeps_leases_and_the_limits_of_the_history() {
     assert_refused(&moving.server, check, "NOT caught up");
     moving.green("ALTER SUBSCRIPTION move ENABLE");
     until_blocking("the subscriber has caught up", || run(check).is_ok());
+    assert_refused(&moving.server, &check.replace("OLD=blue NEW=green", "OLD=green NEW=blue"), "NOT caught up");
+    run(&format!("printf '%s\\n' '\\timing' >psqlrc; export PSQLRC=psqlrc\n{check}")).unwrap();
     assert_eq!(run(finish).unwrap().lines().last(), Some("moved"));
 
     let limits = "SELECT compacted.last_value, pruned.last_value, kvdb_kept.last_value FROM kvdb.compacted, kvdb.pruned, kvdb.kvdb_kept";

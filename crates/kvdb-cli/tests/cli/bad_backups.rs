@@ -4,7 +4,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
-use kvdb_servers::{Consul, ConsulSetup, Etcd, EtcdSetup, Redis, RedisSetup, ZooKeeper, ZooKeeperSetup};
+use kvdb_servers::{
+    Consul, ConsulSetup, Etcd, EtcdSetup, Postgres, PostgresSetup, Redis, RedisSetup, ZooKeeper, ZooKeeperSetup,
+};
 use kvdb_test_helpers::until_blocking;
 
 use crate::command::{Kvdb, binary};
@@ -197,6 +199,60 @@ fn a_file_is_replaced_only_by_a_backup_with_keys() {
     shell.ok("rm -r app.redb before-restoring");
     shell.assert_says(restore, "restored");
     assert_eq!(shell.ok(keys), "saved\n", "a lost file is restored too");
+}
+
+#[test]
+fn a_snapshot_restores_a_file_that_no_longer_exists() {
+    let shell = Shell::new(&format!("STORE={APP}"));
+    let restore = steps(MOVING, "Restore a backup", "del --all").lines().filter(|line| !line.contains("del --all"));
+    shell.ok(GOOD_SNAPSHOT);
+    shell.assert_says(&Vec::from_iter(restore).join("\n"), "restored");
+    assert_eq!(shell.ok("kvdb --store $STORE ls --keys"), "saved\n");
+}
+
+/// Follows the manual's way through a spare server. `transfer` backs up the live server, and loads the backup into the spare one.
+fn restore_through_a_spare_server(live: &str, spare: &str, transfer: impl FnOnce()) {
+    let snapshot = MOVING.split('`').find(|code| code.starts_with(r#"kvdb --store "$SPARE" snapshot"#)).unwrap();
+    let shell = Shell::new(&format!("STORE='{live}domain=app' SPARE='{spare}domain=app' OTHER='{live}domain=other'"));
+    shell.ok(r#"kvdb --store "$STORE" put saved 1; kvdb --store "$STORE" put leased 1 --ttl 1h"#);
+    shell.ok(r#"kvdb --store "$OTHER" put other old"#);
+    transfer();
+    shell.ok(r#"kvdb --store "$STORE" put newer 1; kvdb --store "$OTHER" put other new"#);
+    shell.ok(snapshot);
+    shell.assert_says(steps(MOVING, "Restore a backup", "del --all"), "restored");
+    assert_eq!(shell.ok(r#"kvdb --store "$STORE" ls --keys"#), "saved\n");
+    assert_eq!(shell.ok(r#"kvdb --store "$OTHER" get other"#), "new");
+}
+
+#[test]
+#[ignore = "needs: servers; run: gate"]
+fn a_dump_that_drops_every_database_restores_only_the_apps_keys() {
+    let live = Postgres::start(PostgresSetup::default()).unwrap();
+    let spare = Postgres::start(PostgresSetup::default()).unwrap();
+    let uri = |server: &Postgres| format!("postgres://{}@{}/shop?", Postgres::OWNER.0, server.endpoints()[0]);
+    let add_orders = || ["shop", "unrelated"].map(|name| live.psql(0, name, "INSERT INTO orders VALUES (1)").unwrap());
+    live.postgres_script(
+        "for name in shop unrelated; do createdb $name; psql $name -c 'CREATE TABLE orders (id int)'; done",
+    )
+    .unwrap();
+    restore_through_a_spare_server(&uri(&live), &uri(&spare), || {
+        add_orders();
+        let port = spare.member(0).unwrap().port();
+        live.postgres_script(&format!("pg_dumpall --clean >backup.sql; psql --port={port} --file=backup.sql")).unwrap();
+        add_orders();
+    });
+    for database in ["shop", "unrelated"] {
+        assert_eq!(live.psql(0, database, "SELECT count(*) FROM orders").unwrap(), "2", "{database}");
+    }
+}
+
+#[test]
+#[ignore = "needs: servers; run: gate"]
+fn a_snapshot_of_etcd_restores_only_the_apps_keys() {
+    let live = Etcd::start(EtcdSetup::default()).unwrap();
+    let spare = Etcd::start(EtcdSetup::default()).unwrap();
+    let transfer = || spare.restore(&live.save_snapshot().unwrap(), &[]).unwrap();
+    restore_through_a_spare_server(&format!("{}?", live.uri()), &format!("{}?", spare.uri()), transfer);
 }
 
 #[test]
