@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 use std::io::Write as _;
 use std::process::ExitCode;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -16,8 +16,8 @@ use crate::output::{NOTES_ARE_JSON, Output, cannot_write, note, print_error};
 use crate::store::Context;
 use crate::{child, signals};
 
-/// How long to wait for the runtime's threads at the end. By then, the command has closed its stores and awaited its own
-/// writes. An abandoned DNS lookup can't be cancelled, and would delay the exit by 10 s or more.
+/// How long a command without a file store waits for the runtime's threads at the end. An abandoned DNS lookup can't be
+/// cancelled, and would delay the exit by 10 s or more.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Runs the command with these arguments, of which the first is the program's name. Returns its exit code.
@@ -58,6 +58,7 @@ fn execute(cli: Cli, hint: Arc<OnceLock<String>>) -> Result<(), Failure> {
         .enable_all()
         .build()
         .map_err(|error| Failure::Io("cannot start".to_owned(), error))?;
+    let uses_file = Arc::new(AtomicBool::new(false));
     let context = Context {
         store: store(&cli)?,
         store_is_argument: cli.store_is_argument,
@@ -71,9 +72,15 @@ fn execute(cli: Cli, hint: Arc<OnceLock<String>>) -> Result<(), Failure> {
         out: Output::new(cli.json),
         subject: cli.command.subject(),
         hint,
+        uses_file: Arc::clone(&uses_file),
     };
     let outcome = runtime.block_on(cli.command.run(context));
-    runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
+    if uses_file.load(Ordering::Relaxed) {
+        // If closing the file has timed out, it may still lack writes that we have reported. This waits for them.
+        drop(runtime);
+    } else {
+        runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
+    }
     outcome
 }
 

@@ -2,6 +2,7 @@
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -106,6 +107,8 @@ pub(crate) struct Context {
     pub(crate) subject: Option<Subject>,
     /// A hint about a mistake such as stray slashes. `--json` prints it last, so that an error stays one document.
     pub(crate) hint: Arc<OnceLock<String>>,
+    /// Whether any of the command's stores is a file. Set by [`Self::options`], which precedes every open.
+    pub(crate) uses_file: Arc<AtomicBool>,
 }
 
 impl Context {
@@ -137,6 +140,7 @@ impl Context {
             self.advise("a comment, space or quote counts as a part of the store's URI: remove or percent-encode it");
         }
         let uri = parse(uri)?;
+        self.uses_file.fetch_or(uri.is_file(), Ordering::Relaxed);
         let mut options: Options =
             uri.conventions().command_options.iter().copied().chain([("read_env", "true")]).collect();
         if let Some(domain) = &self.domain {

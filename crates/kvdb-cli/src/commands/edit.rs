@@ -138,7 +138,10 @@ fn parse_json(text: &[u8]) -> serde_json::Result<&RawValue> {
 async fn wants_to_edit_again() -> Result<bool, Failure> {
     loop {
         let _ = write!(stderr(), "Edit again, or save it as it is? Ctrl-C writes nothing. [E/s] ");
-        let Ok(Some(Ok(answer))) = tokio::task::spawn_blocking(|| stdin().lines().next()).await else {
+        // With `spawn_blocking`, the runtime's shutdown would wait for this line after Ctrl-C.
+        let (sender, line) = tokio::sync::oneshot::channel();
+        let _ = std::thread::Builder::new().spawn(move || sender.send(stdin().lines().next()));
+        let Ok(Some(Ok(answer))) = line.await else {
             return Err(Failure::Refused { kind: "NotConfirmed", message: "nothing was written".to_owned() });
         };
         match answer.trim().to_lowercase().as_str() {

@@ -9,7 +9,7 @@ use serde_json::json;
 use super::Run;
 use crate::failure::Failure;
 use crate::output::{Output, count_keys, milliseconds};
-use crate::store::{Context, MissingFile};
+use crate::store::{Context, MissingFile, has_option, is_file, parse};
 use crate::{arguments, key};
 
 /// Grant, keep alive, inspect and revoke leases
@@ -57,7 +57,7 @@ impl Run for Lease {
 
     async fn run(self, context: Context) -> Result<(), Failure> {
         match self.action {
-            Action::Grant { ttl } => grant(ttl, &context).await,
+            Action::Grant { ttl } => grant(ttl, context).await,
             Action::List => context.with_store(list).await,
             Action::Keepalive { id } => context.with_store(async |kv, out| keep_alive(&id, kv, out).await).await,
             Action::Revoke { id } => context.with_store(async |kv, out| revoke(&id, kv, out).await).await,
@@ -66,8 +66,11 @@ impl Run for Lease {
     }
 }
 
-async fn grant(ttl: Duration, context: &Context) -> Result<(), Failure> {
-    // The store is not closed, because that would revoke the lease.
+async fn grant(ttl: Duration, mut context: Context) -> Result<(), Failure> {
+    // The store is not closed, because that would revoke the lease. A file must therefore sync the grant itself.
+    if is_file(context.uri()) && has_option(context.uri(), "durability") {
+        context.store = Some(parse(context.uri())?.without("durability").reveal());
+    }
     let kv = context.open().await?;
     if !kv.capabilities().contains(Capabilities::SHARED_LEASES) {
         let message = "a lease of this store ends with the process that got it; `kvdb temp KEY -- COMMAND` keeps a key \

@@ -52,6 +52,8 @@ mod shared_file;
 #[cfg(target_os = "linux")]
 mod shared_file_recovery;
 mod slashes;
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+mod slow_disk;
 mod slow_replies;
 mod store_migration;
 mod tables;
