@@ -60,6 +60,10 @@ impl Dialer {
     pub(super) fn step(&self) -> Step {
         *self.step.borrow()
     }
+
+    pub(super) async fn until_resolved(&self) {
+        let _ = self.step.subscribe().wait_for(|step| *step == Step::Agent).await;
+    }
 }
 
 /// Resolves the host, and then gives `connecting` the whole `dial_timeout`.
@@ -71,11 +75,19 @@ pub(super) async fn dial<T>(
     let Dialer { purpose, step } = DIALER.try_with(Dialer::clone)?;
     step.send_replace(Step::Lookup);
     let spare = host.spare_lookups.try_acquire();
+    let bypassed = async {
+        let error = until_bypassed(&host, dial_timeout).await;
+        // If the request has found another connection, nothing is left to move, and the next request needs this one.
+        if step.is_closed() {
+            std::future::pending::<()>().await;
+        }
+        error
+    };
     let addresses = tokio::select! {
         biased;
         error = host.lookups.until_late(1), if purpose == Purpose::Call => return Err(error.into()),
         addresses = host.lookups.resolve(&host.endpoint) => addresses?,
-        error = until_bypassed(&host, dial_timeout), if purpose == Purpose::Call => return Err(error.into()),
+        error = bypassed, if purpose == Purpose::Call => return Err(error.into()),
         // Otherwise, a busy handle would leave one lookup behind for each of its requests.
         () = step.closed(), if spare.is_err() => return Err("the request has found another connection".into()),
     };

@@ -156,7 +156,7 @@ pub(crate) struct Agent {
     knows_scope: AtomicBool,
     pub(crate) connections: Arc<Connections>,
     pub(crate) health: Health,
-    pub(crate) route: Route,
+    pub(crate) route: Arc<Route>,
     queue: Queue,
 }
 
@@ -487,7 +487,7 @@ impl Agent {
             scope: config.scope.clone(),
             knows_scope: false.into(),
             health: Health::default(),
-            route: Route::default(),
+            route: Arc::new(Route::new()),
             queue: Queue::new(),
         }))
     }

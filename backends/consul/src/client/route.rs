@@ -9,8 +9,8 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use kvdb_net::{Call, Pool, locked};
 use reqwest::header::HeaderMap;
-use tokio::sync::Notify;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::sync::{Notify, Semaphore};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::client::Agent;
 use crate::client::connections::Lane;
@@ -26,11 +26,14 @@ const PERIOD: Duration = Duration::from_secs(1);
 /// servers. One slow reply is not enough, because each abandoned query still counts against the agent's connection limit.
 const MISSES: u8 = 3;
 
+/// How many probes of an agent may wait for the DNS in the background. They all connect as soon as it answers.
+const SLOW_PROBES: usize = 6;
+
 /// Tracks which leader an agent forwards to.
-#[derive(Default)]
 pub(crate) struct Route {
     state: Mutex<State>,
     changed: Notify,
+    slow_probes: Semaphore,
 }
 
 #[derive(Default)]
@@ -43,6 +46,10 @@ struct State {
 }
 
 impl Route {
+    pub(crate) fn new() -> Self {
+        Self { state: Mutex::default(), changed: Notify::new(), slow_probes: Semaphore::new(SLOW_PROBES) }
+    }
+
     pub(crate) fn leads_to(&self, leader: String) {
         let mut state = locked(&self.state);
         if state.misses >= MISSES || state.leader.as_ref() != Some(&leader) {
@@ -54,6 +61,22 @@ impl Route {
     fn missed(&self) {
         let mut state = locked(&self.state);
         state.misses = state.misses.saturating_add(1);
+    }
+
+    /// Lets a probe that is waiting for the DNS finish, so that a later request can use its connection. It counts as a miss
+    /// only if the agent is slow too.
+    async fn finish_slow_probe(self: Arc<Self>, dialer: Dialer, reply: impl Future) {
+        let Ok(_permit) = self.slow_probes.try_acquire() else { return };
+        let count_miss = async {
+            dialer.until_resolved().await;
+            sleep(PERIOD).await;
+            self.missed();
+            std::future::pending().await
+        };
+        tokio::select! {
+            _ = timeout(super::REPLY_TIMEOUT, reply) => {}
+            () = count_miss => {}
+        }
     }
 
     /// Returns whether the caller should send this period's probe, and when the next period begins.
@@ -94,17 +117,20 @@ impl Agent {
     }
 
     async fn probe(&self, lane: Lane, agents: &Pool<Self>, headers: &HeaderMap) {
-        if let Some(leader) = self.leader(lane, headers).await {
-            return self.route.leads_to(leader);
-        }
-        if !self.slot.host.lookups.is_waiting() {
-            self.route.missed();
+        match self.leader(lane, headers).await {
+            Ok(leader) => return self.route.leads_to(leader),
+            Err(Step::Agent) => self.route.missed(),
+            Err(Step::Lookup) => {}
         }
         let others = agents.candidates().into_iter().filter(|other| !std::ptr::eq(other.server.as_ref(), self));
         let mut replies: FuturesUnordered<_> =
             others.map(|other| async move { other.server.has_leader(headers).await.then_some(other) }).collect();
         while let Some(reply) = replies.next().await {
             if let Some(other) = reply {
+                // A slow lookup alone is no reason to move a blocking query, which would lose its connection.
+                if matches!(lane, Lane::WatchProbes) && locked(&self.route.state).misses == 0 {
+                    return;
+                }
                 self.health.failed();
                 // Switch agents now. Waiting for the blocking query's reply would leave writes on the failed agent until then.
                 if agents.current().is_some_and(|current| std::ptr::eq(current.as_ref(), self)) {
@@ -120,10 +146,11 @@ impl Agent {
     }
 
     async fn has_leader(&self, headers: &HeaderMap) -> bool {
-        self.leader(Lane::Requests, headers).await.map(|leader| self.route.leads_to(leader)).is_some()
+        self.leader(Lane::Requests, headers).await.map(|leader| self.route.leads_to(leader)).is_ok()
     }
 
-    async fn leader(&self, lane: Lane, headers: &HeaderMap) -> Option<String> {
+    /// Returns the agent's leader, or the step at which the probe failed.
+    async fn leader(&self, lane: Lane, headers: &HeaderMap) -> Result<String, Step> {
         let ask = |dialer: Dialer| {
             let request = self.connections.client(lane).get(self.url(LEADER)).headers(headers.clone());
             Box::pin(async { dialer.send(request).await?.bytes().await })
@@ -133,15 +160,14 @@ impl Agent {
         let mut reply = ask(dialer.clone());
         let Ok(body) = timeout(PERIOD, &mut reply).await else {
             if dialer.step() == Step::Lookup {
-                // Let the probe finish, so that a later request can use its connection.
-                tokio::spawn(timeout(super::REPLY_TIMEOUT, reply));
-                return None;
+                tokio::spawn(Arc::clone(&self.route).finish_slow_probe(dialer, reply));
+                return Err(Step::Lookup);
             }
             self.connections.replace(sent);
             self.connections.compare(reply, ask(Dialer::new(Purpose::Probe)).map(|reply| reply.is_ok()));
-            return None;
+            return Err(Step::Agent);
         };
-        let leader: String = serde_json::from_slice(&body.ok()?).ok()?;
-        Some(leader).filter(|leader| !leader.is_empty())
+        let leader = body.ok().and_then(|body| serde_json::from_slice::<String>(&body).ok());
+        leader.filter(|leader| !leader.is_empty()).ok_or(Step::Agent)
     }
 }

@@ -1,6 +1,7 @@
 //! Tests slow and silent name servers through the system's resolver.
 
 mod name_server;
+mod probes;
 mod redial;
 
 use std::fs::{File, read_to_string};
