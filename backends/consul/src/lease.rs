@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kvdb_core::{Error, ErrorKind, LeaseId, Result};
+use kvdb_core::{Error, ErrorKind, LeaseId, Result, Retry};
 
 use crate::client::Request;
 use crate::client::api::{NewSession, Session};
@@ -23,6 +23,11 @@ pub(crate) fn session(lease: &LeaseId) -> Result<&str> {
         LeaseId::Text(text) if text.len() == 36 && text.bytes().all(|b| b.is_ascii_hexdigit() || b == b'-') => Ok(text),
         _ => Err(lease_gone()),
     }
+}
+
+/// Returns a linearizable read of a session.
+fn info(id: &str) -> Request {
+    Request::get(format!("/v1/session/info/{id}?consistent"))
 }
 
 impl Shared {
@@ -46,7 +51,7 @@ impl Shared {
         if self.sessions.lock().contains(id) {
             return Ok(false);
         }
-        let found = self.client.send(&Request::get(format!("/v1/session/info/{id}?consistent"))).await;
+        let found = self.client.send(&info(id)).await;
         match found {
             Ok(reply) if reply.status == 200 => {
                 let sessions: Vec<Session> = reply.json()?;
@@ -89,21 +94,33 @@ impl Shared {
     }
 
     pub(crate) async fn keep_alive(&self, lease: &LeaseId) -> Result<Duration> {
-        let path = format!("/v1/session/renew/{}", session(lease)?);
-        let reply = self.client.send(&Request::put(path, "").keep_alive()).await?;
-        if reply.status == 404 {
-            return Err(lease_gone());
-        }
-        let sessions: Vec<Session> = reply.json()?;
-        let session = sessions.first().ok_or_else(lease_gone)?;
+        let id = session(lease)?;
+        let reply = self.client.send(&Request::put(format!("/v1/session/renew/{id}"), "").keep_alive()).await?;
+        let sessions: Vec<Session> = if reply.status == 404 { Vec::new() } else { reply.json()? };
+        let Some(session) = sessions.first() else { return Err(self.explain_missing(id).await) };
         // Another program's session may have no TTL. It never expires, so this returns the longest TTL.
         Ok(duration::parse(&session.ttl).filter(|ttl| !ttl.is_zero()).unwrap_or(LONGEST))
+    }
+
+    /// Returns the error for a renewal that didn't find its session. A server that is replaying its log after a restart
+    /// doesn't know the newer sessions yet (seen with 1.8.7), so only a consistent read proves that one has ended.
+    async fn explain_missing(&self, id: &str) -> Error {
+        let message =
+            "the servers could neither renew the session nor confirm its end; they may be starting, so try again";
+        let unconfirmed = Error::new(ErrorKind::Unavailable, message).with_retry(Retry::Safe);
+        match self.client.send(&info(id).keep_alive()).await {
+            Ok(reply) if reply.status == 200 && reply.json::<Vec<Session>>().is_ok_and(|found| found.is_empty()) => {
+                lease_gone()
+            }
+            Ok(_) => unconfirmed,
+            Err(error) => unconfirmed.with_source(error),
+        }
     }
 
     /// Destroys a session. Consul reports no error if the session does not exist, so this reads it first.
     pub(crate) async fn revoke(&self, lease: &LeaseId) -> Result<()> {
         let id = session(lease)?;
-        let found = self.client.send(&Request::get(format!("/v1/session/info/{id}?consistent"))).await?;
+        let found = self.client.send(&info(id)).await?;
         let sessions: Vec<Session> = if found.status == 200 { found.json()? } else { Vec::new() };
         if !sessions.iter().any(|session| session.id == id) {
             return Err(lease_gone());

@@ -86,3 +86,69 @@ async fn a_key_of_one_lease_goes_to_that_of_another_handle() {
     first.revoke(&lease).await.unwrap();
     assert!(get(&first, &key).await.is_some(), "the lease of before still has the key");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: consul; run: gate"]
+async fn a_renewal_reports_a_lost_session_only_if_a_consistent_read_confirms_it() {
+    const NOT_FOUND: (u16, &str) = (404, "Session id 'x' not found");
+    let gateway = gateway::Gateway::start();
+    let store = gateway.open(&ConsulConfig::default()).await;
+    let (lease, _) = store.grant(SOON).await.unwrap();
+    for read in [None, Some((500, "No cluster leader")), Some((403, "ACL not found")), Some((404, "no route"))] {
+        gateway.reply(move |path| if path.contains("/renew/") { Some(NOT_FOUND) } else { read });
+        let error = store.keep_alive(&lease).await.unwrap_err();
+        assert!(error.is_transient(), "{read:?}: {error:?}");
+    }
+    gateway.reply(|_| None);
+    store.revoke(&lease).await.unwrap();
+    assert_eq!(kind(store.keep_alive(&lease)).await, LeaseNotFound);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: consul; run: gate"]
+async fn a_lost_session_is_confirmed_while_calls_occupy_every_connection() {
+    use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+    const CALLS: usize = 12;
+    static STALLED: AtomicUsize = AtomicUsize::new(0);
+    let gateway = gateway::Gateway::start();
+    let store = gateway.open(&ConsulConfig::default()).await;
+    let (lease, _) = store.grant(SOON).await.unwrap();
+    store.revoke(&lease).await.unwrap();
+    gateway.reply(|path| {
+        if path.contains("/session/create") {
+            STALLED.fetch_add(1, SeqCst);
+            std::thread::sleep(SOON);
+        }
+        None
+    });
+    let mut calls: futures_util::stream::FuturesUnordered<_> = (0..2 * CALLS).map(|_| store.grant(SOON)).collect();
+    let renewal = async {
+        until("every connection is busy", async || STALLED.load(SeqCst) >= CALLS).await;
+        kind(store.keep_alive(&lease)).await
+    };
+    tokio::select! {
+        kind = renewal => assert_eq!(kind, LeaseNotFound),
+        call = calls.next() => panic!("the renewal has waited for a call: {call:?}"),
+    }
+}
+
+/// While Consul replays its log, it doesn't know the sessions that are newer than its last snapshot.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: consul; run: soak-timing"]
+async fn a_restart_of_a_lone_server_ends_no_live_session() {
+    let consul = Consul::start(ConsulSetup::default().durable()).unwrap();
+    let store = open_at(&consul.endpoints(), &ConsulConfig::default()).await;
+    let write = async |number| drop(written(&store, vec![], put(&Key::from(format!("k/{number}")), "1")).await);
+    futures_util::stream::iter(0..2_000).for_each_concurrent(8, write).await;
+    let (lease, _) = store.grant(Duration::from_secs(600)).await.unwrap();
+    for _ in 0..3 {
+        let member = consul.member(0).unwrap();
+        member.kill().unwrap();
+        member.launch().unwrap();
+        until("the session is renewed", async || {
+            let renewed = store.keep_alive(&lease).await;
+            renewed.inspect_err(|error| assert!(error.is_transient(), "{error:?}")).is_ok()
+        })
+        .await;
+    }
+}
