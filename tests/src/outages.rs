@@ -1,12 +1,13 @@
-//! Tests that the same outage produces the same error kind on every store.
+//! Tests that the same outage has the same result on every store.
 
 use std::future::IntoFuture;
 use std::time::Duration;
 
 use kvdb::prelude::*;
+use kvdb::recipes::{LockInspector, RwLock, Semaphore};
 use kvdb_servers::{Proxy, ports};
 use kvdb_testsuite::help::{eventually, expect_no_repetition};
-use kvdb_testsuite::{Proof, ensure_eq};
+use kvdb_testsuite::{Proof, ensure, ensure_eq};
 use libtest_mimic::{Failed, Trial};
 
 use crate::command::Running;
@@ -36,6 +37,9 @@ pub fn tests(stores: &[&str]) -> Vec<Trial> {
             format!("outages: a handle opened during an outage grants the store's shortest TTL after it [{store}]"),
             move || short_ttl_after(store),
         ));
+        tests.push(test(format!("outages: a wait for a lock survives a long restart [{store}]"), move || {
+            wait_survives_restart(store)
+        }));
         let name = |of: &str| format!("command: an outage of a {of} is one line, and its end another one [{store}]");
         tests.push(Trial::test(name("write"), move || of_a_write(store)));
         tests.push(Trial::test(name("watch"), move || of_a_watch(store)));
@@ -174,4 +178,43 @@ async fn same_kinds(store: &str) -> Proof {
     done?;
     ensure_eq!(killed, ["Unavailable"; 6], "the server is killed under the calls");
     Ok(())
+}
+
+/// Stops the server for longer than the default TTL, while each kind of lock call waits.
+async fn wait_survives_restart(store: &str) -> Proof {
+    const OUTAGE: Duration = Duration::from_secs(25);
+    const LONG: Duration = Duration::from_secs(200);
+    let server = (network::servers(store).setups[0].start)(true)?;
+    let holder = kvdb::connect(&server.uri()).await?;
+    let kv = kvdb::connect(&server.uri()).await?;
+    let held = [holder.lock("job").await?, Semaphore::new(&holder, "permits", 1)?.acquire().await?];
+    let waiters = async || {
+        let locks = LockInspector::new(&holder).list().await?;
+        Ok::<_, Error>(locks.iter().map(|lock| lock.waiters.len()).sum::<usize>())
+    };
+    let restart = async {
+        eventually("all calls wait", async || Ok(waiters().await? == 5)).await?;
+        let member = server.member(0)?;
+        member.kill()?;
+        tokio::time::sleep(OUTAGE).await;
+        tokio::task::spawn_blocking(move || member.restart()).await??;
+        drop(held);
+        Proof::Ok(())
+    };
+    let uri = server.uri();
+    let permits = Semaphore::new(&kv, "permits", 1)?;
+    let shared = RwLock::new(&kv, "job");
+    let pass = async |_| Ok::<_, Error>(());
+    let (restarted, brief, lock, permit, read, blocked) = tokio::join!(
+        restart,
+        kv.lock("job").wait(OUTAGE - Duration::from_secs(3)).run(pass),
+        kv.lock("job").run(pass),
+        permits.acquire().run(pass),
+        shared.read().run(pass),
+        tokio::task::spawn_blocking(move || kvdb::blocking::connect(&uri)?.lock("job", LONG)?.release()),
+    );
+    restarted?;
+    ensure!(brief.as_ref().is_err_and(Error::is_transient), "a wait that ends during the outage returns {brief:?}");
+    [lock, permit, read, blocked?].into_iter().collect::<Result<()>>()?;
+    eventually("no waiter is left", async || Ok(waiters().await? == 0)).await
 }

@@ -365,8 +365,9 @@ pub trait Kvdb: Any + fmt::Debug + Send + Sync + 'static {
     ///   trip still has the usual timeout ([contract 8.3](crate::contract#8.3)).
     /// - [`InvalidLock`]: Others are using the name in an incompatible way, such as for a semaphore.
     /// - [`TtlNotSupported`]: The store cannot grant the lock's TTL.
-    /// - [`LockLost`]: The store lost your place in the lock's queue, for example in a failover
-    ///   ([contract 8.17](crate::contract#8.17)).
+    /// - [`LockLost`]: You lost your place in the lock's queue, because your lease was revoked, ran out during an outage,
+    ///   or was lost in a failover ([contract 8.17](crate::contract#8.17)). This method makes one attempt, whereas
+    ///   [`KvdbExt::lock`](crate::KvdbExt::lock) queues again after an outage.
     ///
     /// # Examples
     ///

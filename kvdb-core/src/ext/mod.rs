@@ -16,6 +16,7 @@ use crate::{
 pub mod builders;
 mod dump;
 mod kept_lease;
+pub(crate) mod lock_retry;
 mod many;
 mod transact;
 mod tx;
@@ -627,6 +628,8 @@ pub trait KvdbExt: Kvdb {
     ///
     /// To make a write fail if the lock has been lost, use [`fenced_by`](Put::fenced_by).
     ///
+    /// Once the call has joined the lock's queue, it [waits through outages](Lock::wait).
+    ///
     /// Locks are not reentrant: if you request a lock that you already hold, you wait for yourself. Pass the guard or
     /// the fence to the code that needs it instead.
     ///
@@ -641,8 +644,9 @@ pub trait KvdbExt: Kvdb {
     /// ```
     ///
     /// # Errors
-    /// Returns `LockTimeout` with the holder's ID if the lock does not become free in time. See [`Kvdb::lock_opts`] for
-    /// the other errors.
+    /// Returns `LockTimeout` with the holder's ID if the lock does not become free in time, and a transient error if the
+    /// store is down when the call starts or when its wait ends. Returns `LockLost` if the store reports that the
+    /// waiter's lease or key is gone. See [`Kvdb::lock_opts`] for the other errors.
     #[doc(alias = "mutex")]
     fn lock<'a>(&'a self, name: &'a str) -> Lock<'a, Self> {
         Lock::new(self, name)

@@ -55,7 +55,7 @@ impl RwLock {
     ///
     /// # Errors
     /// Returns `LockTimeout` if the lock does not become available in time, and `InvalidLock` if the name is in use as
-    /// a semaphore. See [`lock_opts`](crate::Kvdb::lock_opts) for other errors.
+    /// a semaphore. See [`lock`](crate::KvdbExt::lock) for other errors.
     ///
     /// # Cancel safety
     /// Dropping the future cancels the request and leaves nothing behind that blocks other waiters.
@@ -67,7 +67,7 @@ impl RwLock {
     ///
     /// # Errors
     /// Returns `LockTimeout` if the lock does not become available in time, and `InvalidLock` if the name is in use as
-    /// a semaphore. See [`lock_opts`](crate::Kvdb::lock_opts) for other errors.
+    /// a semaphore. See [`lock`](crate::KvdbExt::lock) for other errors.
     ///
     /// # Cancel safety
     /// Dropping the future cancels the request and leaves nothing behind that blocks other waiters.

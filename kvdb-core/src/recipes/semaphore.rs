@@ -66,7 +66,7 @@ impl Semaphore {
     ///
     /// # Errors
     /// Returns `LockTimeout` if no permit becomes available in time, and `InvalidLock` if the name is in use as a lock
-    /// or with a different number of permits. See [`lock_opts`](crate::Kvdb::lock_opts) for other errors.
+    /// or with a different number of permits. See [`lock`](crate::KvdbExt::lock) for other errors.
     ///
     /// # Cancel safety
     /// Dropping the future cancels the request and leaves nothing behind that blocks other waiters.

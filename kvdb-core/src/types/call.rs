@@ -220,15 +220,19 @@ pub struct LockOptions {
     pub(crate) stands_by: bool,
     /// The call sets this flag if the waiter directly ahead of it runs kvdb 0.1.3 or earlier.
     pub(crate) behind_older_release: Signal,
+    /// The call sets this flag if it had joined the queue, and left because of a transient error or because its lease
+    /// ran out for lack of a renewal.
+    pub(crate) interrupted: Signal,
 }
 
 /// A flag that a call can set to notify its caller while it is still running.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Signal(pub(crate) Option<tokio::sync::watch::Sender<bool>>);
 
+/// Signals don't distinguish options, because a wrapper that compares options can't see them.
 impl PartialEq for Signal {
-    fn eq(&self, other: &Self) -> bool {
-        self.0.is_some() == other.0.is_some()
+    fn eq(&self, _other: &Self) -> bool {
+        true
     }
 }
 

@@ -23,6 +23,8 @@ pub(super) enum DistLock {
 impl Kvi {
     /// Takes the lock. All programs with the same store, domain and lock name share it. Waits without a limit.
     ///
+    /// Once the call has joined the lock's queue, it also waits through outages. To give up, use [`Kvi::dist_timed_lock`].
+    ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
     /// # let kv = kvdb_compat::hmetcd::open("mem:lock", "").await?;

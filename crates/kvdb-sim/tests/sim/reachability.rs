@@ -102,7 +102,7 @@ pub(crate) fn check(ledger: &Ledger, timeline: impl FnOnce() -> String) {
             ErrorKind::Unavailable => true,
             // The refusal of the store did not arrive in time.
             ErrorKind::Timeout => faults.has_bad_link(client, call),
-            // It had entered the queue before the outage, and its lease ran out.
+            // It had entered the queue before the outage, and the store had ended its lease or lost its key.
             ErrorKind::LockLost => !faults.is_down_throughout(call),
             _ => false,
         };

@@ -7,6 +7,8 @@ mod blocking;
 mod busy_shards;
 mod configuration;
 mod diagnostics;
+#[cfg(all(test, feature = "sim", feature = "no-quorum"))]
+mod lock_outages;
 mod malformed_uris;
 #[cfg(all(test, feature = "sim", feature = "no-quorum", feature = "blocking"))]
 mod no_quorum;

@@ -41,6 +41,8 @@ pub(crate) struct LeaseSession {
     pub(crate) is_dedicated: bool,
     expires: Mutex<Instant>,
     lost: Latch,
+    /// Whether the lease was lost before its deadline, which means that it was revoked or the store has lost it.
+    ended_early: AtomicBool,
     users: AtomicUsize,
     cancel_keys: AtomicUsize,
     keys: Arc<LeaseKeys>,
@@ -126,6 +128,11 @@ impl LeaseSession {
         !self.lost.is_set() && Instant::now() < self.valid_until()
     }
 
+    /// Returns whether the lease has run out for lack of a renewal.
+    pub(crate) fn has_lapsed(&self) -> bool {
+        Instant::now() >= self.valid_until() && !self.ended_early.load(Ordering::Acquire)
+    }
+
     /// Resolves when the lease is lost.
     pub(crate) async fn until_lost(&self) {
         self.lost.wait().await;
@@ -139,6 +146,7 @@ impl LeaseSession {
 
     /// Marks the lease as lost, and ends its keep-alives.
     pub(crate) fn lose(&self) {
+        self.ended_early.fetch_or(self.is_alive(), Ordering::AcqRel);
         self.lost.set();
     }
 
@@ -306,6 +314,7 @@ impl Leases {
             is_dedicated,
             expires: Mutex::new(later_than(sent, granted)),
             lost: Latch::default(),
+            ended_early: AtomicBool::new(false),
             users: AtomicUsize::new(1),
             cancel_keys: AtomicUsize::new(0),
             keys,

@@ -1,9 +1,15 @@
+use std::ops::ControlFlow;
 use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use tokio::sync::watch;
 
-use crate::{Error, Fence, IntoValue, Kvdb, LockGuard, LockLayout, LockMode, LockOptions, Result};
+use crate::ext::lock_retry::{self, is_outage};
+use crate::types::Signal;
+use crate::{
+    Error, ErrorKind, Fence, IntoValue, Kvdb, LockGuard, LockLayout, LockMode, LockOptions, Operation, Result, Retry,
+};
 
 /// A builder for acquiring a lock, returned by [`KvdbExt::lock`](crate::KvdbExt::lock). Await it to get a
 /// [`LockGuard`].
@@ -45,6 +51,11 @@ impl<'a, K: Kvdb + ?Sized> Lock<'a, K> {
     /// Sets how long to wait for the lock before failing with `LockTimeout`.
     ///
     /// The default is 300 seconds. Pass zero to try only once.
+    ///
+    /// Once the call has joined the lock's queue, it waits through outages. If an outage costs it its place, it queues
+    /// again at the end when the store is back, and wrappers see each attempt as a separate call. If the wait ends
+    /// during an outage, the error is [transient](Error::is_transient). On a [`Kvdb`] that is not a
+    /// [`Handle`](crate::Handle), this requires an explicit `wait` ([contract 8.3](crate::contract#8.3)).
     pub fn wait(mut self, wait: Duration) -> Self {
         self.options.wait = Some(wait);
         self
@@ -144,6 +155,31 @@ impl<'a, K: Kvdb + ?Sized> Lock<'a, K> {
         }
         done.unwrap_or_else(|panic| resume_unwind(panic))
     }
+
+    /// Acquires the lock, and queues again whenever an outage has ended the wait in the queue.
+    async fn acquire(self) -> Result<LockGuard> {
+        let Self { kv, name, mut options } = self;
+        let interrupted = watch::Sender::new(false);
+        options.interrupted = Signal(Some(interrupted.clone()));
+        let mut has_queued = false;
+        let judge = |mut error: Error| {
+            if interrupted.send_replace(false) {
+                has_queued = true;
+                if error == ErrorKind::LockLost {
+                    error = not_renewed().with_key(name).with_backend(kv.info().backend);
+                }
+            }
+            // A later attempt can meet the next outage before it has joined the queue again.
+            if has_queued && is_outage(kv, &error) { ControlFlow::Continue(error) } else { ControlFlow::Break(error) }
+        };
+        lock_retry::acquire(kv, name, options, judge).await
+    }
 }
 
-awaited!(Lock, LockGuard, |lock| lock.kv.lock_opts(lock.name, lock.options));
+fn not_renewed() -> Error {
+    let message =
+        "the store stopped answering keep-alives, and the wait for the lock is over; try again when the store is back";
+    Error::new(ErrorKind::Unavailable, message).with_retry(Retry::Safe).with_operation(Operation::Lock)
+}
+
+awaited!(Lock, LockGuard, |lock| Box::pin(lock.acquire()));

@@ -67,6 +67,7 @@ pub(crate) struct Request {
     reports_recovery: bool,
     stands_by: bool,
     behind_older_release: Signal,
+    interrupted: Signal,
 }
 
 impl Locks {
@@ -121,6 +122,7 @@ impl Locks {
             reports_recovery: options.reports_recovery,
             stands_by: options.stands_by && layout == LockLayout::Kvdb && reads_tail,
             behind_older_release: options.behind_older_release,
+            interrupted: options.interrupted,
         };
         let longest = WaiterKeys::new(request.directory.prefix(), &self.core.random.unique_id()).cancel;
         self.core.check_put_size(&longest, &request.record)?;
@@ -151,6 +153,10 @@ impl Request {
             never = async { Box::pin(self.locks.report_long_wait(&self.name, &self.directory, self.purpose)).await },
                 if matches!(self.purpose, LockPurpose::Lock | LockPurpose::Job) => match never {},
         };
+        if let (Err(error), Signal(Some(interrupted))) = (&outcome, &self.interrupted) {
+            let has_lapsed = *error == ErrorKind::LockLost && waiter.session.has_lapsed();
+            interrupted.send_replace(has_lapsed || error.is_transient());
+        }
         match outcome {
             // If the caller is gone by now, the guard is dropped and releases the lock.
             Ok(acquired) => Ok(self.guard(waiter, acquired)),

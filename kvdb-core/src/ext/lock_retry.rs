@@ -1,0 +1,102 @@
+//! Repeats a lock call through outages until its wait is over (contract 8.3).
+
+use std::any::Any;
+use std::ops::ControlFlow;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::backend::sleep;
+use crate::{CallOptions, Error, ErrorKind, Handle, Kvdb, LockGuard, LockOptions, Operation, Result};
+
+/// The pause before each retry, in case the call has failed immediately.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// Returns how long a call may wait. Only a [`Handle`] reveals its default.
+pub(crate) fn wait_of<K: Kvdb + ?Sized>(kv: &K, options: &LockOptions) -> Option<Duration> {
+    options.wait.or_else(|| handle_of(kv).map(Handle::lock_try_duration))
+}
+
+/// Acquires a lock. If an attempt fails, `judge` either breaks with the call's error, or continues with the error to return
+/// if the wait ends before the store is back. Makes one attempt if the wait is zero or unknown.
+///
+/// A failed attempt removes its own waiter, and so does a dropped one (contract 8.4).
+pub(crate) async fn acquire<K: Kvdb + ?Sized>(
+    kv: &K,
+    name: &str,
+    mut options: LockOptions,
+    mut judge: impl FnMut(Error) -> ControlFlow<Error, Error>,
+) -> Result<LockGuard> {
+    let Some(wait) = wait_of(kv, &options).filter(|wait| !wait.is_zero()) else {
+        return kv.lock_opts(name, options).await;
+    };
+    let started = Instant::now();
+    let left = || wait.saturating_sub(started.elapsed());
+    loop {
+        let error = match kv.lock_opts(name, options.clone()).await.map_err(&mut judge) {
+            Ok(lock) => return Ok(lock),
+            Err(ControlFlow::Continue(error)) if !left().is_zero() => error,
+            Err(ControlFlow::Continue(error) | ControlFlow::Break(error)) => return Err(error),
+        };
+        let recovery = async {
+            tokio::select! {
+                biased;
+                () = sleep(left()) => Err(error),
+                () = until_reachable(kv, name) => Ok(()),
+            }
+        };
+        // As in any call, the timers belong to the handle's runtime, which can be idle or shut down.
+        match handle_of(kv) {
+            Some(handle) => {
+                let engine = handle.engine();
+                engine.within(recovery).await.map_err(|error| engine.explain(Operation::Lock, name, error))?;
+            }
+            None => recovery.await?,
+        }
+        options.wait = Some(left());
+    }
+}
+
+/// Resolves when a read succeeds or fails permanently, or when the handle is closed. Unlike an attempt to lock, a read
+/// leaves nothing to clean up if the wait ends in the meantime.
+async fn until_reachable<K: Kvdb + ?Sized>(kv: &K, name: &str) {
+    loop {
+        sleep(RETRY_PAUSE).await;
+        let read = tokio::select! {
+            biased;
+            () = until_closed(kv) => return,
+            read = kv.lock_holder_opts(name, CallOptions::default()) => read,
+        };
+        if !read.is_err_and(|error| is_outage(kv, &error)) {
+            return;
+        }
+    }
+}
+
+async fn until_closed<K: Kvdb + ?Sized>(kv: &K) {
+    match handle_of(kv) {
+        Some(handle) => handle.engine().until_closed().await,
+        None => std::future::pending().await,
+    }
+}
+
+/// Returns whether an error may end when the store is back, and the caller wants to wait for that.
+pub(crate) fn is_outage<K: Kvdb + ?Sized>(kv: &K, error: &Error) -> bool {
+    match error.kind() {
+        // The `no-quorum` wrapper exists to make calls fail fast, and it returns the same kind as the store.
+        ErrorKind::NoQuorum => !kv.info().wrappers.contains(&"no-quorum"),
+        _ => error.is_transient(),
+    }
+}
+
+/// Like [`Handle::of`], but for a `K` that may be unsized and therefore cannot be coerced to `dyn Kvdb`. The coercion is
+/// looked up by the type of its argument instead.
+fn handle_of<K: Kvdb + ?Sized>(kv: &K) -> Option<&Handle> {
+    type Coercion<K> = fn(&K) -> &dyn Kvdb;
+    const HANDLE: Coercion<Handle> = |kv| kv;
+    const OBJECT: Coercion<dyn Kvdb> = |kv| kv;
+    const OBJECT_WITH_BOUNDS: Coercion<dyn Kvdb + Send + Sync> = |kv| kv;
+    let coercions: [&dyn Any; 3] = [&HANDLE, &OBJECT, &OBJECT_WITH_BOUNDS];
+    let coerce = coercions.into_iter().find_map(<dyn Any>::downcast_ref::<Coercion<K>>)?;
+    Handle::of(coerce(kv))
+}
