@@ -18,6 +18,7 @@ use kvdb_net::{Attempts, Call as Kind, Candidate, Health, Lookups, Pool, Server,
 use crate::address::Address;
 use crate::call::{Call, ReplyRow, number};
 use crate::config::{Extras, PostgresConfig};
+use crate::connect::SlowLookups;
 use crate::error::{error, unexpected};
 use crate::link::Link;
 use crate::login::Login;
@@ -64,15 +65,15 @@ pub(crate) struct Client {
 }
 
 #[derive(Debug)]
-struct Host {
-    address: Address,
+pub(crate) struct Host {
+    pub(crate) address: Address,
     health: Health,
     sessions: Sessions,
 }
 
-struct Dialled<'a> {
+struct Dialled<'a, T> {
     candidate: Candidate<'a, Host>,
-    connected: Result<Link>,
+    connected: Result<T>,
 }
 
 impl Server for Host {
@@ -276,7 +277,7 @@ impl Client {
 
     /// Opens a connection to the first server that takes writes.
     async fn add(self: Arc<Self>) -> Result<Arc<Link>> {
-        let link = Arc::new(self.connect().await?);
+        let link = Arc::new(self.connect_with(&self.lookups, |host| self.connect_to(host)).await?);
         if link.lacks_store {
             // This waits for a restore, so it must run outside the dial timeout.
             store::replace(&self, &link).await?;
@@ -309,7 +310,15 @@ impl Client {
     ///
     /// A redial that is still pending then may be about to succeed, but may also hang, so it is carried over into a second
     /// round. There is no third round, so that the caller gets an error.
-    async fn connect(&self) -> Result<Link> {
+    pub(crate) async fn connect_with<'a, T, F: Future<Output = Result<T>>>(
+        &'a self,
+        lookups: &impl SlowLookups,
+        dial: impl Fn(&'a Host) -> F,
+    ) -> Result<T> {
+        let dial = |candidate: Candidate<'a, Host>| {
+            let connecting = dial(candidate.server);
+            async move { Dialled { connected: connecting.await, candidate } }
+        };
         let began = tokio::time::Instant::now();
         let mut failed: Option<Error> = None;
         let mut candidates = self.hosts.candidates().into_iter();
@@ -318,27 +327,27 @@ impl Client {
         let mut is_first_round = true;
         let mut dials = FuturesUnordered::new();
         loop {
-            dials.extend(candidates.next().map(|candidate| self.dial(candidate)));
+            dials.extend(candidates.next().map(&dial));
             let has_untried = candidates.len() > 0;
             let is_rejected = failed.as_ref().is_some_and(|failed| failed.retry() == Retry::Never);
             if is_first_round && awaited.is_empty() && !dials.is_empty() && !is_rejected {
                 self.gate.check()?;
                 is_first_round = false;
                 awaited = self.hosts.servers().to_vec();
-                dials.extend(to_redial.drain(..).map(|candidate| self.dial(candidate)));
+                dials.extend(to_redial.drain(..).map(&dial));
             }
-            let stuck = self.lookups.until_stuck(dials.len());
+            let stuck = lookups.until_stuck(dials.len());
             let dialled = tokio::select! {
                 biased;
                 dialled = dials.next() => dialled,
                 () = tokio::time::sleep(NEXT_HOST), if has_untried => continue,
                 // A name without an answer must not hide a permanent error, or hold up the next attempt.
                 () = stuck, if (is_rejected && !has_untried) || awaited.is_empty() => break,
-                () = self.grace_period(), if awaited.is_empty() => break,
+                () = Self::grace_period(lookups), if awaited.is_empty() => break,
                 () = tokio::time::sleep(REDIAL_PAUSE), if !is_rejected && !awaited.is_empty() => {
-                    if self.lookups.were_slow_since(began) {
+                    if lookups.were_slow_since(began) {
                         self.gate.check()?;
-                        dials.extend(to_redial.drain(..).map(|candidate| self.dial(candidate)));
+                        dials.extend(to_redial.drain(..).map(&dial));
                     }
                     continue;
                 }
@@ -373,18 +382,14 @@ impl Client {
     /// Gives the last redials time for their lookups, and then for a prompt login.
     ///
     /// No other host is dialled meanwhile, so a slower login is left to the next attempt.
-    async fn grace_period(&self) {
+    async fn grace_period(lookups: &impl SlowLookups) {
         loop {
             let began = tokio::time::Instant::now();
             tokio::time::sleep(NEXT_HOST).await;
-            if !self.lookups.were_slow_since(began) {
+            if !lookups.were_slow_since(began) {
                 return;
             }
         }
-    }
-
-    async fn dial<'a>(&self, candidate: Candidate<'a, Host>) -> Dialled<'a> {
-        Dialled { connected: self.connect_to(candidate.server).await, candidate }
     }
 
     /// Opens a connection to the first IP address of a host that takes writes.

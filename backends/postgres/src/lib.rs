@@ -11,6 +11,9 @@ mod call;
 mod client;
 mod commit;
 mod config;
+mod connect;
+#[cfg(test)]
+mod connect_tests;
 mod conventions;
 mod dialects;
 mod environment;
