@@ -9,16 +9,14 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures_util::StreamExt as _;
-use futures_util::stream::FuturesUnordered;
 use kvdb_core::backend::Gate;
-use kvdb_core::{Error, ErrorKind, Operation, Result, Retry};
-use kvdb_net::{Attempts, Call as Kind, Candidate, Health, Lookups, Pool, Server, State, locked};
+use kvdb_core::{Error, ErrorKind, Operation, Result};
+use kvdb_net::{Attempts, Call as Kind, Health, Lookups, Pool, Server, State, locked};
 
 use crate::address::Address;
 use crate::call::{Call, ReplyRow, number};
 use crate::config::{Extras, PostgresConfig};
-use crate::connect::SlowLookups;
+use crate::connect::NEXT_HOST;
 use crate::error::{error, unexpected};
 use crate::link::Link;
 use crate::login::Login;
@@ -37,10 +35,6 @@ const SLOW: Duration = Duration::from_millis(250);
 const DEAD: Duration = Duration::from_secs(15);
 /// Connections beyond the first are closed after being idle for this long.
 const IDLE: Duration = Duration::from_secs(60);
-/// The next host is dialled, too, if the earlier ones have not accepted a login within this time.
-const NEXT_HOST: Duration = Duration::from_millis(500);
-/// How long no dial may end before the failed hosts are redialled.
-const REDIAL_PAUSE: Duration = Duration::from_secs(1);
 /// The pause after a failed attempt to open another connection.
 const PAUSE: Duration = Duration::from_secs(10);
 
@@ -51,8 +45,8 @@ pub(crate) struct Client {
     pub(crate) store: Store,
     pub(crate) subscription: Subscription,
     login: Login,
-    hosts: Pool<Host>,
-    links: Mutex<Vec<Arc<Link>>>,
+    pub(crate) hosts: Pool<Host>,
+    pub(crate) links: Mutex<Vec<Arc<Link>>>,
     /// Attempts to open a connection.
     attempts: Attempts,
     pub(crate) lookups: Lookups,
@@ -67,13 +61,8 @@ pub(crate) struct Client {
 #[derive(Debug)]
 pub(crate) struct Host {
     pub(crate) address: Address,
-    health: Health,
+    pub(crate) health: Health,
     sessions: Sessions,
-}
-
-struct Dialled<'a, T> {
-    candidate: Candidate<'a, Host>,
-    connected: Result<T>,
 }
 
 impl Server for Host {
@@ -301,95 +290,6 @@ impl Client {
             crate::poll::start(&self);
         }
         Ok(link)
-    }
-
-    /// Dials each host, until one takes writes or all have failed.
-    ///
-    /// A slow lookup can keep a dead host's dial open for much longer than `dial_timeout`. Another host may be promoted in
-    /// that time, so the hosts that have failed are *redialled* until the *round* ends, which is when every host has failed.
-    ///
-    /// A redial that is still pending then may be about to succeed, but may also hang, so it is carried over into a second
-    /// round. There is no third round, so that the caller gets an error.
-    pub(crate) async fn connect_with<'a, T, F: Future<Output = Result<T>>>(
-        &'a self,
-        lookups: &impl SlowLookups,
-        dial: impl Fn(&'a Host) -> F,
-    ) -> Result<T> {
-        let dial = |candidate: Candidate<'a, Host>| {
-            let connecting = dial(candidate.server);
-            async move { Dialled { connected: connecting.await, candidate } }
-        };
-        let began = tokio::time::Instant::now();
-        let mut failed: Option<Error> = None;
-        let mut candidates = self.hosts.candidates().into_iter();
-        let mut awaited = self.hosts.servers().to_vec();
-        let mut to_redial = Vec::new();
-        let mut is_first_round = true;
-        let mut dials = FuturesUnordered::new();
-        loop {
-            dials.extend(candidates.next().map(&dial));
-            let has_untried = candidates.len() > 0;
-            let is_rejected = failed.as_ref().is_some_and(|failed| failed.retry() == Retry::Never);
-            if is_first_round && awaited.is_empty() && !dials.is_empty() && !is_rejected {
-                self.gate.check()?;
-                is_first_round = false;
-                awaited = self.hosts.servers().to_vec();
-                dials.extend(to_redial.drain(..).map(&dial));
-            }
-            let stuck = lookups.until_stuck(dials.len());
-            let dialled = tokio::select! {
-                biased;
-                dialled = dials.next() => dialled,
-                () = tokio::time::sleep(NEXT_HOST), if has_untried => continue,
-                // A name without an answer must not hide a permanent error, or hold up the next attempt.
-                () = stuck, if (is_rejected && !has_untried) || awaited.is_empty() => break,
-                () = Self::grace_period(lookups), if awaited.is_empty() => break,
-                () = tokio::time::sleep(REDIAL_PAUSE), if !is_rejected && !awaited.is_empty() => {
-                    if lookups.were_slow_since(began) {
-                        self.gate.check()?;
-                        dials.extend(to_redial.drain(..).map(&dial));
-                    }
-                    continue;
-                }
-            };
-            let Some(Dialled { candidate, connected }) = dialled else { break };
-            let host = candidate.server;
-            let was_awaited = awaited.extract_if(.., |other| Arc::ptr_eq(other, host)).count() > 0;
-            match connected {
-                Ok(link) => {
-                    host.health.replied();
-                    if self.hosts.current().is_some_and(|current| !Arc::ptr_eq(current, host)) {
-                        // The old server may come back before it knows that it was replaced.
-                        locked(&self.links).iter().for_each(|link| link.leave());
-                    }
-                    candidate.choose();
-                    return Ok(link);
-                }
-                Err(error) if !was_awaited && error.retry() != Retry::Never => to_redial.push(candidate),
-                Err(error) => {
-                    host.health.failed();
-                    to_redial.push(candidate);
-                    // Prefer an error that will repeat, such as a wrong password, to "unreachable".
-                    if failed.as_ref().is_none_or(|failed| failed.retry() != Retry::Never) {
-                        failed = Some(error);
-                    }
-                }
-            }
-        }
-        Err(failed.unwrap_or_else(|| kvdb_net::invalid("there are no endpoints")))
-    }
-
-    /// Gives the last redials time for their lookups, and then for a prompt login.
-    ///
-    /// No other host is dialled meanwhile, so a slower login is left to the next attempt.
-    async fn grace_period(lookups: &impl SlowLookups) {
-        loop {
-            let began = tokio::time::Instant::now();
-            tokio::time::sleep(NEXT_HOST).await;
-            if !lookups.were_slow_since(began) {
-                return;
-            }
-        }
     }
 
     /// Opens a connection to the first IP address of a host that takes writes.
