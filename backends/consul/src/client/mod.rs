@@ -1,170 +1,50 @@
-//! The HTTP client. All requests go to one agent as long as it replies.
+//! Chooses the agent for each request. All requests go to one agent as long as it replies.
 
+mod agent;
 pub(crate) mod api;
 pub(crate) mod budget;
 mod connections;
+mod credentials;
 mod dial;
 mod gateway;
 mod host;
+mod http_client;
 mod outcome;
+mod request;
 mod route;
 mod token;
 
 use std::fmt;
-use std::future::Future;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use kvdb_core::backend::Gate;
 use kvdb_core::{Error, ErrorKind, Result, Secret};
-use kvdb_net::{Call, Credential, Endpoint, Health, Lookups, Pool, Server, State, invalid};
+use kvdb_net::{Call, Credential, Lookups, Pool, invalid};
 use reqwest::header::{AUTHORIZATION, HeaderMap};
-use reqwest::{Method, RequestBuilder, Response, redirect, retry};
-use rustls::ClientConfig;
-use rustls::pki_types::ServerName;
-use tokio::sync::{Notify, Semaphore, oneshot};
-use tokio::task::{JoinError, coop::unconstrained};
-use tokio::time::{Instant, timeout, timeout_at};
-use tower::util::MapFutureLayer;
+use tokio::sync::Notify;
+use tokio::time::{Instant, timeout};
 
-use crate::client::api::TxnReply;
-use crate::client::budget::{CALLS, IDLE, Queue, Task};
-use crate::client::connections::{Connections, Lane, NEW_REPLY};
-use crate::client::dial::{Dialer, Purpose, Step, dial};
+use crate::client::agent::{Agent, RECONSIDER, agents, hosts};
+use crate::client::connections::{Lane, NEW_REPLY};
+use crate::client::dial::{Dialer, Purpose};
 use crate::client::gateway::User;
-use crate::client::host::{Host, NEW_ADDRESSES, Slot};
+use crate::client::host::{NEW_ADDRESSES, Slot};
 use crate::client::outcome::Outcome;
-use crate::client::route::{LEADER, Route};
+use crate::client::request::receive;
+pub(crate) use crate::client::request::{Reply, Request};
+use crate::client::route::LEADER;
 use crate::config::Settings;
 use crate::config::scope::Scope;
-use crate::error::{
-    NO_PATH, challenged, datacenter_lost, dead_connection, has_text, interrupted, is_challenged, is_rerouted,
-    operation_refused, queued, refused, rerouted, silent, unanswered, unreadable,
-};
-use crate::protocol::key_path::{Paths, encoded};
-use crate::protocol::origin;
+use crate::error::{challenged, dead_connection, interrupted, queued, rerouted, silent, unanswered};
+use crate::protocol::key_path::Paths;
 use crate::protocol::sizes::Sizes;
-
-/// How long to wait for a read's reply to start. After that, the read is hedged: it is also sent to the next agent, and
-/// to the same agent on a new connection.
-///
-/// An election can take longer (the longest measured was 3.7 s from the leader's death). That only costs extra
-/// requests, because the first request stays open and its reply is still used.
-const FAILOVER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long to wait for any reply to start. An application's call usually hits its own timeout first, but background
 /// tasks have no other timeout.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// How long to wait for the next chunk of a reply's body.
-const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// How often a request in the queue checks whether its agent has failed.
-const RECONSIDER: Duration = Duration::from_millis(250);
-
-/// A request that can be sent to any agent.
-#[derive(Debug)]
-pub(crate) struct Request {
-    method: Method,
-    /// Path and query.
-    path: String,
-    body: Bytes,
-    call: Call,
-    /// The wait time, if this is a blocking query.
-    hold: Option<Duration>,
-    keep_alive: bool,
-}
-
-impl Request {
-    pub(crate) fn get(path: impl Into<String>) -> Self {
-        Self {
-            method: Method::GET,
-            path: path.into(),
-            body: Bytes::new(),
-            call: Call::Read,
-            hold: None,
-            keep_alive: false,
-        }
-    }
-
-    pub(crate) fn put(path: impl Into<String>, body: impl Into<Bytes>) -> Self {
-        Self { method: Method::PUT, body: body.into(), call: Call::Write, ..Self::get(path) }
-    }
-
-    /// Marks the request as safe to send again.
-    pub(crate) fn repeatable(self) -> Self {
-        Self { call: Call::Read, ..self }
-    }
-
-    /// Marks the request as a keep-alive, which does not wait behind calls.
-    pub(crate) fn keep_alive(self) -> Self {
-        Self { keep_alive: true, ..self.repeatable() }
-    }
-
-    /// Marks the request as a blocking query that waits up to `hold`. The agent adds up to 1/16 of that as jitter.
-    /// Blocking queries bypass the queue, because the caller already holds a connection permit.
-    pub(crate) fn held(self, hold: Duration) -> Self {
-        Self { hold: Some(hold), ..self }
-    }
-}
-
-/// A reply from Consul with a result, which may be a missing key or a rejected transaction.
-#[derive(Debug)]
-pub(crate) struct Reply {
-    pub(crate) status: u16,
-    /// `X-Consul-Index`, or 0 if the reply has none.
-    pub(crate) index: u64,
-    /// Whether Consul omitted keys that the token may not read. Reported since Consul 1.11.
-    pub(crate) filtered: bool,
-    /// Whether the default ACL policy is `allow`. Reported since Consul 1.9.
-    pub(crate) allows_by_default: Option<bool>,
-    pub(crate) body: Bytes,
-    call: Call,
-}
-
-impl Reply {
-    pub(crate) fn json<T: serde::de::DeserializeOwned>(&self) -> Result<T> {
-        serde_json::from_slice(&self.body).map_err(|source| unreadable(self.call, source))
-    }
-}
-
-/// Returns whether the token was rejected, or ACLs filtered a read's result. In both cases nothing was written.
-fn lacks_rights(result: &Result<Reply>) -> bool {
-    let denies = |error: &Error| matches!(error.kind(), ErrorKind::Unauthenticated | ErrorKind::PermissionDenied);
-    match result {
-        Ok(reply) if reply.status == 409 => {
-            let refusals = reply.json::<TxnReply>().ok().and_then(|reply| reply.errors).unwrap_or_default();
-            refusals.iter().filter_map(|refusal| operation_refused(&refusal.what)).any(|error| denies(&error))
-        }
-        Ok(reply) => reply.filtered && reply.call == Call::Read,
-        Err(error) => denies(error),
-    }
-}
-
-pub(crate) struct Agent {
-    slot: Slot,
-    /// The gateway's path prefix, if any.
-    prefix: String,
-    /// The datacenter's name, percent-encoded.
-    datacenter: Option<String>,
-    scope: Scope,
-    /// Whether the agent has confirmed that it supports the namespace and the partition.
-    knows_scope: AtomicBool,
-    pub(crate) connections: Arc<Connections>,
-    pub(crate) health: Health,
-    pub(crate) route: Arc<Route>,
-    queue: Queue,
-}
-
-impl Server for Agent {
-    fn is_ejected(&self) -> bool {
-        self.health.state() != State::Healthy
-    }
-}
 
 /// Sends requests to a store's agents. The agent pool can be replaced, and its lock is held only to clone or replace the pointer.
 pub(crate) struct Client {
@@ -221,10 +101,6 @@ impl Client {
         Arc::clone(&agents)
     }
 
-    pub(crate) fn token(&self) -> Secret {
-        self.token.current()
-    }
-
     pub(crate) fn endpoints(&self) -> Vec<String> {
         hosts(&self.agents()).map(|host| host.endpoint.to_string()).collect()
     }
@@ -254,47 +130,6 @@ impl Client {
         let agents = agents(&self.settings, endpoints)?;
         *self.agents.write().unwrap_or_else(PoisonError::into_inner) = agents;
         Ok(())
-    }
-
-    /// Sends a request. If the token or password is rejected and its file now has a different one, retries once with that.
-    pub(crate) async fn send(&self, request: &Request) -> Result<Reply> {
-        let (mut reloaded, mut renewed) = (false, false);
-        loop {
-            let token = self.token.current();
-            let login = self.user.as_ref().map(|user| (user, user.password.current()));
-            match self.send_with(request, &token, login.as_ref()).await {
-                Err(error) if is_rerouted(&error) => {}
-                Err(error) if is_challenged(&error) => {
-                    if renewed || !login.is_some_and(|(user, password)| user.password.reload(&password)) {
-                        return Err(error);
-                    }
-                    renewed = true;
-                }
-                Err(error) if self.reached.load(Relaxed) && has_text(&error, NO_PATH) => {
-                    return Err(datacenter_lost(request.call));
-                }
-                result if !reloaded && lacks_rights(&result) && self.token.reload(&token) => reloaded = true,
-                result => {
-                    self.reached.fetch_or(result.is_ok() && !request.path.starts_with("/v1/agent/"), Relaxed);
-                    return result;
-                }
-            }
-        }
-    }
-
-    /// Runs `read`, and repeats it if the token changed in the meantime. A denial reloads the token. Consul silently hides
-    /// unreadable keys, so a permission check with the new token proves nothing about a list that was read with the old one.
-    pub(crate) async fn with_one_token<T, F: Future<Output = Result<T>>>(&self, read: impl Fn() -> F) -> Result<T> {
-        loop {
-            let token = self.token.current();
-            let result = read().await;
-            if result.as_ref().is_err_and(|error| *error.kind() == ErrorKind::PermissionDenied) {
-                self.token.reload(&token);
-            }
-            if self.token.current() == token {
-                return result;
-            }
-        }
     }
 
     /// Sends a request to the current agent. If that fails and definitely wrote nothing, tries the other agents in
@@ -409,7 +244,7 @@ impl Client {
     }
 
     /// Sends a request to one agent. Returns `None` if it was never sent, because its deadline passed in the queue or
-    /// `next` became the healthier agent. Notifies `late` if a read's reply has not started after [`FAILOVER_TIMEOUT`].
+    /// `next` became the healthier agent. Notifies `late` if a read's reply has not started after `FAILOVER_TIMEOUT`.
     async fn ask(
         &self,
         agent: &Arc<Agent>,
@@ -473,218 +308,6 @@ impl Client {
         let sent = agent.in_turn(next, keep_alive, Lookups::with_deadline(Lookups::deadline(), exchange)).await;
         sent.unwrap_or_else(|source| Some(Err(interrupted(call, source))))
     }
-}
-
-impl Agent {
-    fn new(config: &Settings, slot: Slot) -> Result<Arc<Self>> {
-        let dial_timeout = config.dial_timeout;
-        let resolver = slot.clone();
-        Ok(Arc::new(Self {
-            slot,
-            connections: Connections::new(move || http(dial_timeout, &resolver))?,
-            prefix: gateway::prefix(&config.path_prefix)?,
-            datacenter: config.datacenter.as_deref().map(encoded),
-            scope: config.scope.clone(),
-            knows_scope: false.into(),
-            health: Health::default(),
-            route: Arc::new(Route::new()),
-            queue: Queue::new(),
-        }))
-    }
-
-    pub(crate) fn url(&self, path: &str) -> String {
-        let mut url = format!("{}{}{path}", self.slot.host.base, self.prefix);
-        let datacenter = self.datacenter.as_deref().map(|name| ("dc", name));
-        for (parameter, value) in self.scope.parameters(path).chain(datacenter) {
-            let separator = if url.contains('?') { "&" } else { "?" };
-            url.extend([separator, parameter, "=", value]);
-        }
-        url
-    }
-
-    /// Sends a read, and resends it on a new connection if the reply is late. The agent may only be slow, so the first
-    /// request stays open if the connection budget allows both.
-    async fn send_twice(&self, build: impl Fn() -> RequestBuilder, late: &Notify) -> reqwest::Result<Response> {
-        let sent = Instant::now();
-        let dialer = Dialer::new(Purpose::Call);
-        let mut first = Box::pin(dialer.clone().send(build()));
-        if let Ok(response) = timeout(FAILOVER_TIMEOUT, &mut first).await {
-            return response;
-        }
-        late.notify_one();
-        if dialer.step() == Step::Agent {
-            self.connections.replace(sent);
-        }
-        let send = || Dialer::new(Purpose::Call).send(build());
-        let Some(_permit) = self.queue.try_enter() else {
-            drop(first);
-            return send().await;
-        };
-        tokio::select! {
-            biased;
-            response = first => response,
-            response = send() => response,
-        }
-    }
-
-    /// Runs a request when a connection is free. Returns `None` if it was not started.
-    ///
-    /// The request runs in its own task, so that a caller that stops polling, such as a slow watch consumer, cannot
-    /// hold the permit.
-    async fn in_turn(
-        self: &Arc<Self>,
-        next: Option<Arc<Self>>,
-        keep_alive: bool,
-        request: impl Future<Output = Result<Reply>> + Send + 'static,
-    ) -> std::result::Result<Option<Result<Reply>>, JoinError> {
-        let deadline = Gate::queue_deadline();
-        if deadline.is_some_and(|deadline| self.queue.was_full_after(deadline)) {
-            return Ok(None);
-        }
-        let (agent, free) = (Arc::clone(self), self.queue.try_enter());
-        let deadline = deadline.filter(|_| free.is_none());
-        let (start, mut started) = oneshot::channel();
-        let task = tokio::spawn(async move {
-            let _permit = match free {
-                Some(permit) => permit,
-                None => tokio::select! {
-                    biased;
-                    permit = agent.queue.enter(keep_alive) => permit?,
-                    Some(()) = until_better(&agent, next.as_deref()) => return None,
-                },
-            };
-            if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
-                agent.queue.note_overdue();
-                return None;
-            }
-            start.send(()).ok()?;
-            agent.health.asked();
-            Some(request.await)
-        });
-        let _abort = Task(task.abort_handle());
-        if let Some(deadline) = deadline {
-            // Use `unconstrained` so that this fires before the call's own timeout, however busy the runtime is.
-            let sent = unconstrained(timeout_at(deadline, &mut started)).await.map_or_else(
-                |_| {
-                    self.queue.note_overdue();
-                    started.close();
-                    started.try_recv().is_ok()
-                },
-                |started| started.is_ok(),
-            );
-            if !sent {
-                return Ok(None);
-            }
-        }
-        task.await
-    }
-}
-
-/// Returns the host of each endpoint.
-fn hosts(agents: &Pool<Agent>) -> impl Iterator<Item = &Arc<Host>> {
-    agents.servers().iter().filter(|agent| agent.slot.number == 0).map(|agent| &agent.slot.host)
-}
-
-/// Waits until `agent` is ejected and `next` is not. Returns `None` if there is no next agent.
-async fn until_better(agent: &Agent, next: Option<&Agent>) -> Option<()> {
-    while next?.is_ejected() || !agent.is_ejected() {
-        tokio::time::sleep(RECONSIDER).await;
-    }
-    Some(())
-}
-
-async fn receive(mut response: reqwest::Response, prefix: &str, call: Call) -> Result<Reply> {
-    let status = response.status().as_u16();
-    // https://developer.hashicorp.com/consul/api-docs/api-structure
-    let header = |name: &str| response.headers().get(name)?.to_str().ok();
-    let index = header("X-Consul-Index").and_then(|index| index.parse::<u64>().ok());
-    let filtered = header("X-Consul-Results-Filtered-By-ACLs") == Some("true");
-    let allows_by_default = header("X-Consul-Default-ACL-Policy").map(|policy| policy == "allow");
-    let mut body = Vec::new();
-    while let Some(chunk) = within(call, CHUNK_TIMEOUT, response.chunk()).await? {
-        body.extend_from_slice(&chunk);
-    }
-    // Lets the connection return to the pool. Otherwise the next request in the queue opens another one.
-    tokio::task::yield_now().await;
-    let path = response.url().path();
-    if !origin::is_result(path.strip_prefix(prefix).unwrap_or(path), status, index.is_some(), &body) {
-        return Err(refused(call, status, index.is_some() || allows_by_default.is_some(), &body));
-    }
-    Ok(Reply { status, index: index.unwrap_or(0), filtered, allows_by_default, body: body.into(), call })
-}
-
-async fn within<T>(call: Call, limit: Duration, reply: impl Future<Output = reqwest::Result<T>>) -> Result<T> {
-    let reply = timeout(limit, reply).await.map_err(|_| silent(call, limit))?;
-    reply.map_err(|source| unanswered(call, source))
-}
-
-/// Reads the TLS options and prepares the agents. The first one is the current agent.
-fn agents(config: &Settings, endpoints: &[String]) -> Result<Arc<Pool<Agent>>> {
-    let (endpoints, options) = config.servers(endpoints)?;
-    let tls = options.map(|options| options.client_config()).transpose()?;
-    let name = options.map(|options| options.server_name()).transpose()?.flatten();
-    // With an IP address in the URL, the HTTP client would connect to it directly and bypass the `Slot` resolver.
-    let name = match name {
-        Some(ServerName::DnsName(name)) => Some(name.as_ref().to_owned()),
-        Some(_) => return Err(invalid("`server_name` is not the name of a host")),
-        None => None,
-    };
-    let lookups: Vec<_> = endpoints.iter().map(|_| Arc::new(Lookups::new(config.dial_timeout))).collect();
-    let agents = endpoints.into_iter().zip(&lookups).map(|(endpoint, own)| {
-        let host = name.clone().unwrap_or_else(|| endpoint.host.clone());
-        let base = Endpoint { host, ..endpoint.clone() }.to_string();
-        let host = Arc::new(Host {
-            endpoint,
-            base,
-            tls: tls.clone(),
-            slots: Mutex::default(),
-            lookups: Arc::clone(own),
-            other_lookups: lookups.iter().filter(|other| !Arc::ptr_eq(other, own)).cloned().collect(),
-            spare_lookups: Semaphore::new(CALLS),
-            replaced: Notify::new(),
-        });
-        Agent::new(config, Slot { host, number: 0 })
-    });
-    Ok(Arc::new(Pool::new(agents.collect::<Result<_>>()?, 0)))
-}
-
-/// Returns an HTTP client that always connects to one agent, whatever host the URL of a request names.
-fn http(dial_timeout: Duration, slot: &Slot) -> Result<reqwest::Client> {
-    let builder = reqwest::Client::builder()
-        .no_proxy()
-        .redirect(redirect::Policy::none())
-        .referer(false)
-        .retry(retry::never())
-        .http1_only()
-        .tcp_nodelay(true)
-        .tcp_keepalive(Duration::from_secs(15))
-        .pool_idle_timeout(IDLE)
-        .pool_max_idle_per_host(CALLS)
-        .dns_resolver(Arc::new(slot.clone()));
-    let host = Arc::clone(&slot.host);
-    let builder = if host.is_name() {
-        builder
-            .connector_layer(MapFutureLayer::new(move |connecting| dial(Arc::clone(&host), dial_timeout, connecting)))
-    } else {
-        builder.connect_timeout(dial_timeout)
-    };
-    with_tls(builder, slot.host.tls.as_ref())?
-        .build()
-        .map_err(|source| invalid("no HTTP client can be created with these options").with_source(source))
-}
-
-#[cfg(feature = "tls")]
-fn with_tls(builder: reqwest::ClientBuilder, tls: Option<&ClientConfig>) -> Result<reqwest::ClientBuilder> {
-    Ok(match tls {
-        Some(tls) => builder.tls_backend_preconfigured(tls.clone()),
-        // Plain HTTP needs no certificates, and loading the system's CAs would dominate the time to open a handle.
-        None => builder.tls_certs_only([]),
-    })
-}
-
-#[cfg(not(feature = "tls"))]
-fn with_tls(builder: reqwest::ClientBuilder, tls: Option<&ClientConfig>) -> Result<reqwest::ClientBuilder> {
-    if tls.is_some() { Err(kvdb_net::without_tls()) } else { Ok(builder) }
 }
 
 #[cfg(test)]
