@@ -5,32 +5,28 @@
 //! to the next member immediately, so it does not fail on a dead member while another is alive. If several members
 //! share one endpoint, [`Failover`] finds a healthy one.
 
-use std::net::SocketAddr;
-use std::pin::pin;
-use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, Weak};
+mod connection;
+mod member;
+
+use std::sync::Arc;
 use std::time::Duration;
 
-use arc_swap::{ArcSwap, ArcSwapOption};
+use arc_swap::ArcSwap;
 use etcd_client::Channel;
-use futures_util::future::{BoxFuture, Shared};
+use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use futures_util::{FutureExt, StreamExt};
-use http::uri::{Authority, Scheme};
-use http::{HeaderValue, Request, Response, Uri};
-use hyper::client::conn::TrySendError;
-use hyper::client::conn::http2::SendRequest;
-use kvdb_net::{ConnectError, Endpoint, Health, Lookups, Pool, Server, State, locked};
-use tokio::sync::Semaphore;
-use tokio::time::{Instant, sleep, timeout_at};
+use http::{HeaderValue, Request, Response};
+use kvdb_net::{ConnectError, Endpoint, Pool, Server, State};
+use tokio::time::{Instant, sleep};
 use tonic::body::Body;
 use tonic::{Code, Status};
 use tower::util::{BoxCloneSyncService, service_fn};
 
-use crate::connection::{ConnectionOptions, Lost, Opened, Unreached, connect, connect_to, is_unprocessed};
+pub(crate) use self::connection::Connection;
+pub(crate) use self::member::Member;
+use crate::connection::{ConnectionOptions, Lost, Unreached, is_unprocessed};
 use crate::error::{foreign, messages};
-use crate::failover::{Failover, Patience, Search};
-use crate::{reply, silence};
+use crate::failover::{Failover, Search};
 
 /// The path of the call that opens a watch.
 pub(crate) const WATCH: &str = "/etcdserverpb.Watch/Watch";
@@ -51,17 +47,8 @@ const NEED_A_LEADER: [&str; 8] = [
     "/etcdserverpb.Auth/Authenticate",
 ];
 
-/// The maximum number of calls awaiting a reply on one connection. Further calls queue in the client, where they use no
-/// server memory and keep-alives can overtake them.
-const IN_FLIGHT: usize = 256;
-
 /// How many times a call is resent if its connection closes before sending it.
 const RESENDS: usize = 8;
-
-/// The number of watches on a connection at which the next watch opens a new connection. Servers and proxies limit
-/// concurrent streams per connection, often to 100 (RFC 9113, 6.5.2), and each watch occupies a stream. If watches used
-/// up the limit, every other call would block until a watch ended.
-const WATCHES: usize = 64;
 
 /// How long a member's lookup may delay the next member, once another lookup has taken longer than `dial_timeout`.
 const LOOKUP_HEAD_START: Duration = Duration::from_millis(250);
@@ -69,247 +56,9 @@ const LOOKUP_HEAD_START: Duration = Duration::from_millis(250);
 /// How long a lookup may extend the wait for a dead member beyond `dial_timeout`, before the next member is tried.
 const LOOKUP_ALLOWANCE: Duration = Duration::from_millis(50);
 
-/// An open connection. Each call uses a clone of the sender.
-#[derive(Debug)]
-pub(crate) struct Connection {
-    pub(crate) sender: SendRequest<Body>,
-    pub(crate) address: SocketAddr,
-    patience: Patience,
-    /// Counts open watches. Each holds a clone.
-    watches: Arc<()>,
-    /// Counts pending calls. Each holds a clone until its reply starts to arrive.
-    calls: Arc<()>,
-    /// Has [`IN_FLIGHT`] permits.
-    budget: Semaphore,
-}
-
-impl Connection {
-    fn is_full(&self) -> bool {
-        Arc::strong_count(&self.watches) > WATCHES
-    }
-}
-
 /// Asks the member to reject the call, without processing it, if it has no leader.
 pub(crate) fn require_leader(request: &mut Request<Body>) {
     request.headers_mut().insert("hasleader", HeaderValue::from_static("true"));
-}
-
-/// An attempt to connect, which many callers can wait for.
-type Attempt = Shared<BoxFuture<'static, Result<Arc<Connection>, Arc<ConnectError>>>>;
-
-/// One endpoint with its connection.
-#[derive(Debug)]
-pub(crate) struct Member {
-    endpoint: Endpoint,
-    scheme: Option<Scheme>,
-    authority: Option<Authority>,
-    connection: ArcSwapOption<Connection>,
-    attempt: Mutex<Option<Attempt>>,
-    pub(crate) lookups: Lookups,
-    health: Health,
-}
-
-impl Server for Member {
-    /// Also discards a suspect member's connection, so the member must accept a new one before it is used again. Calls
-    /// in flight on the old connection may still get a reply.
-    fn is_ejected(&self) -> bool {
-        let state = self.health.state();
-        if state == State::Suspect {
-            self.connection.store(None);
-            tracing::debug!(endpoint = %self.endpoint, "a member of etcd does not reply; calls go elsewhere");
-        }
-        state != State::Healthy
-    }
-}
-
-impl Member {
-    fn new(endpoint: Endpoint, options: &ConnectionOptions) -> Arc<Self> {
-        let uri = endpoint.to_string().parse::<Uri>().unwrap_or_default().into_parts();
-        Arc::new(Self {
-            endpoint,
-            scheme: uri.scheme,
-            authority: uri.authority,
-            connection: ArcSwapOption::empty(),
-            attempt: Mutex::default(),
-            lookups: Lookups::new(options.connector.timeout),
-            health: Health::default(),
-        })
-    }
-
-    pub(crate) fn connection(&self) -> Option<Arc<Connection>> {
-        self.connection.load_full().filter(|connection| !connection.sender.is_closed())
-    }
-
-    /// Returns an open connection other than `full`. If there is none, starts a connection attempt or joins the one in progress.
-    ///
-    /// Fails early if the attempt is waiting for the DNS after `patience`. A later call can still use its connection.
-    ///
-    /// # Cancel safety
-    /// The attempt continues for other callers until its time limit.
-    async fn connect(
-        self: &Arc<Self>,
-        options: &Arc<ConnectionOptions>,
-        full: Option<&Arc<Connection>>,
-        patience: Duration,
-    ) -> Result<Arc<Connection>, Arc<ConnectError>> {
-        let attempt = {
-            let mut slot = locked(&self.attempt);
-            let open = self.connection();
-            if let Some(connection) = open.filter(|open| full.is_none_or(|full| !Arc::ptr_eq(open, full))) {
-                return Ok(connection);
-            }
-            match &*slot {
-                Some(begun) if begun.peek().is_none() => begun.clone(),
-                _ => slot.insert(self.attempt(options)).clone(),
-            }
-        };
-        let unanswered = sleep(patience).then(|()| self.lookups.until_silent());
-        tokio::select! {
-            biased;
-            connected = self.lookups.unless_late(attempt) => connected,
-            error = unanswered => Err(Arc::new(error)),
-        }
-    }
-
-    fn attempt(self: &Arc<Self>, options: &Arc<ConnectionOptions>) -> Attempt {
-        let (member, options) = (Arc::clone(self), Arc::clone(options));
-        let attempt = tokio::spawn(async move {
-            match member.open(&options).await {
-                Ok(connection) => {
-                    member.connection.store(Some(Arc::clone(&connection)));
-                    Ok(connection)
-                }
-                Err(error) => {
-                    tracing::debug!(endpoint = %member.endpoint, %error, "cannot connect to a member of etcd");
-                    member.health.failed();
-                    Err(Arc::new(error))
-                }
-            }
-        });
-        let ended = || Err(Arc::new(std::io::Error::other("the runtime is shutting down").into()));
-        attempt.map(move |attempt| attempt.unwrap_or_else(|_| ended())).boxed().shared()
-    }
-
-    /// Opens a connection without routing calls to it. Dropping the connection closes it.
-    pub(crate) async fn open(
-        self: &Arc<Self>,
-        options: &Arc<ConnectionOptions>,
-    ) -> Result<Arc<Connection>, ConnectError> {
-        let addresses = self.lookups.resolve(&self.endpoint).await?;
-        let calls = Arc::default();
-        let received = Arc::default();
-        let Opened { sender, driver, address } =
-            connect(addresses, &self.endpoint, options, Arc::downgrade(&calls), Arc::clone(&received)).await?;
-        let patience = Patience::default();
-        let budget = Semaphore::new(IN_FLIGHT);
-        let connection = Arc::new(Connection { sender, address, patience, watches: Arc::default(), calls, budget });
-        let dead = until_dead(Arc::downgrade(self), Arc::downgrade(&connection), received, Arc::clone(options));
-        tokio::spawn(drive(driver, dead, Arc::downgrade(self)));
-        Ok(connection)
-    }
-
-    /// Routes later calls to `connection`, which has just passed a probe.
-    pub(crate) fn adopt(&self, connection: Arc<Connection>) {
-        self.connection.store(Some(connection));
-        self.health.replied();
-    }
-
-    /// Sends a probe or health check, bypassing the [`IN_FLIGHT`] limit.
-    pub(crate) async fn ask(
-        &self,
-        mut sender: SendRequest<Body>,
-        mut request: Request<Body>,
-    ) -> Option<Response<Body>> {
-        self.address(&mut request);
-        Some(reply::begin(sender.send_request(request).await.ok()?, ()).await)
-    }
-
-    /// Adds the scheme and authority, which HTTP/2 requires.
-    fn address(&self, request: &mut Request<Body>) {
-        let mut parts = std::mem::take(request.uri_mut()).into_parts();
-        (parts.scheme, parts.authority) = (self.scheme.clone(), self.authority.clone());
-        // A gRPC request always has a path, so the URI is complete.
-        *request.uri_mut() = Uri::from_parts(parts).unwrap_or_default();
-    }
-
-    /// Sends one request. If it was definitely not sent, the error contains the request. If the reply is late, calls
-    /// `on_late` and holds the returned value until the reply starts to arrive.
-    ///
-    /// # Cancel safety
-    /// Cancelling resets the stream. The member may still process the request.
-    async fn send<L>(
-        &self,
-        connection: &Connection,
-        mut request: Request<Body>,
-        on_late: impl FnOnce() -> L,
-    ) -> Result<Response<Body>, TrySendError<Request<Body>>> {
-        self.address(&mut request);
-        // A watch counts against its connection's limit until its response is dropped.
-        let watch = (request.uri().path() == WATCH).then(|| Arc::clone(&connection.watches));
-        let _permit = match request.uri().path() {
-            KEEP_ALIVE => None,
-            _ => connection.budget.acquire().await.ok(),
-        };
-        self.health.asked();
-        let _call = Arc::clone(&connection.calls);
-        let asked = Instant::now();
-        let mut sender = connection.sender.clone();
-        let mut response = pin!(async { Ok(reply::begin(sender.try_send_request(request).await?, watch).await) });
-        let response = match timeout_at(asked + connection.patience.limit(), &mut response).await {
-            Ok(response) => response,
-            Err(_) => {
-                let _late = on_late();
-                response.await
-            }
-        };
-        if response.is_ok() {
-            connection.patience.note_reply(asked.elapsed());
-            self.health.replied();
-        }
-        response
-    }
-}
-
-/// Resolves once the connection is silently dropping packets while its member still replies on new connections.
-async fn until_dead(
-    member: Weak<Member>,
-    connection: Weak<Connection>,
-    received: Arc<AtomicBool>,
-    options: Arc<ConnectionOptions>,
-) {
-    let has_calls = || connection.upgrade().is_some_and(|connection| Arc::strong_count(&connection.calls) > 1);
-    let check = || async {
-        let sender = connection.upgrade()?.sender.clone();
-        member.upgrade()?.ask(sender, silence::health_check()?).await
-    };
-    let check_anew = || async {
-        let member = member.upgrade()?;
-        let address = connection.upgrade()?.address;
-        let Opened { sender, driver, .. } = connect_to(address, &member.endpoint, &options).await.ok()?;
-        tokio::select! {
-            response = member.ask(sender, silence::health_check()?) => response,
-            () = driver => None,
-        }
-    };
-    let connects = || async { check_anew().await.is_some_and(|response| foreign::describe(&response, None).is_none()) };
-    silence::until_dead(&received, options.keep_alive_timeout, has_calls, check, connects).await;
-    tracing::debug!("a connection to etcd does not reply, but a new one does; it is closed");
-}
-
-/// Drives a connection until it ends or `dead` resolves. If it was the member's active connection, temporarily ejects the member.
-async fn drive(driver: BoxFuture<'static, ()>, dead: impl Future<Output = ()>, member: Weak<Member>) {
-    tokio::select! {
-        biased;
-        () = driver => {}
-        () = dead => {}
-    }
-    if let Some(member) = member.upgrade() {
-        let closed = member.connection.load().as_ref().is_some_and(|connection| connection.sender.is_closed());
-        if closed {
-            member.connection.store(None);
-            member.health.failed();
-        }
-    }
 }
 
 /// Sends calls to the members of a cluster.
