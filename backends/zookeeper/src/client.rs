@@ -396,7 +396,7 @@ impl Sessions {
 /// could reach the server after its caller has given up.
 pub(crate) async fn reconnected(client: &Client, limit: Duration) -> Result<()> {
     let connected = async {
-        // Polls, because it is unsound to cancel `StateWatcher::changed`: see `lease::leak_if_cancelled`.
+        // Polls, because it is unsound to cancel `StateWatcher::changed`: see `lease::cleanup::leak_if_cancelled`.
         while client.state() == SessionState::Disconnected {
             sleep(RECONNECT_POLL_INTERVAL).await;
         }

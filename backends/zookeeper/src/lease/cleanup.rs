@@ -1,0 +1,189 @@
+//! Deletes the keys of leases that have ended, and the stray keys that a restore brings back.
+
+use std::mem::ManuallyDrop;
+use std::sync::{Arc, Weak};
+
+use kvdb_core::{Batch, ErrorKind, Guard, Op, Outcome, Result, Retry, Revision};
+use kvdb_net::{backoff, locked};
+use tokio::time::{Instant, sleep_until};
+use zookeeper::{SessionState, StateWatcher};
+
+use super::Lease;
+use super::session::Session;
+use crate::backend::Shared;
+use crate::ephemerals;
+use crate::multi_read::{Found, NodeRead, read_nodes};
+
+const KEYS_AT_ONCE: usize = 64;
+
+impl Shared {
+    /// Deletes the keys that are still attached to a removed lease, up to 64 in one step. If the session ends first,
+    /// the servers delete the rest.
+    pub(super) async fn delete_keys(&self, lease: &Lease) {
+        let _alone = lease.writing.write().await;
+        let (mut backoff, mut at_once) = (backoff(), KEYS_AT_ONCE);
+        while !lease.session.client.state().is_terminated() {
+            let keys: Vec<String> = locked(&lease.keys).keys().take(at_once).cloned().collect();
+            if keys.is_empty() {
+                return;
+            }
+            let done = match self.delete_owned(lease, &keys).await {
+                Ok(done) => done,
+                // If one of our writes was denied, another user's node may be at that path. It must not block deleting the
+                // other keys.
+                Err(error) if *error.kind() == ErrorKind::PermissionDenied => keys.len() == 1,
+                Err(error) if matches!(error.kind(), ErrorKind::TooLarge { .. }) => false,
+                Err(_) => {
+                    backoff.pause().await;
+                    continue;
+                }
+            };
+            if done {
+                self.leases.forget(lease, &keys);
+                at_once = (at_once * 2).min(KEYS_AT_ONCE);
+            } else {
+                at_once = (keys.len() / 2).max(1);
+            }
+        }
+    }
+
+    /// Deletes the value nodes that an ended lease owns. Returns false if they changed concurrently.
+    async fn delete_owned(&self, lease: &Lease, value_nodes: &[String]) -> Result<bool> {
+        let (session, client) = (&lease.session, &lease.session.client);
+        let reads: Vec<NodeRead> = value_nodes.iter().cloned().map(NodeRead::Data).collect();
+        let found = self.sessions.fresh(client, read_nodes(client, &reads)).await?.found;
+        // A znode records only its session. Wait for in-flight writes by the session's other leases, so that we know which
+        // lease wrote each znode.
+        for rival in self.leases.rivals(lease, value_nodes) {
+            drop(rival.writing.write().await);
+        }
+        let mut batch = Batch::default();
+        for (value_node, node) in value_nodes.iter().zip(found) {
+            if let Some((value, stat)) = node.data().filter(|(_, stat)| stat.ephemeral_owner == session.id)
+                && self.leases.is_abandoned(value_node, &value, &stat)
+                && let Some(key) = self.layout().key(value_node)
+            {
+                // Without the guard, a znode that replaced ours since the read would be deleted.
+                batch.guards.push(Guard::Unchanged(key.clone(), Revision::new(stat.mzxid.cast_unsigned())));
+                batch.ops.push(Op::Delete { key, previous: false });
+            }
+        }
+        Ok(batch.ops.is_empty() || self.write(client, &batch, None).await? != Outcome::Conflict)
+    }
+
+    /// Deletes stray keys: keys that the session owns but that belong to none of its leases.
+    async fn delete_strays(&self, session: &Session) -> Result<()> {
+        let client = &session.client;
+        for value_node in ephemerals::list(&self.sessions, client).await? {
+            let reads = [NodeRead::Data(value_node.clone())];
+            // Check `is_in_use` again after the read. Any later write changes the revision and fails the guard.
+            if !self.leases.is_in_use(&value_node)
+                && let Some(key) = self.layout().key(&value_node)
+                && let Some(Found::Data(_, stat)) =
+                    self.sessions.fresh(client, read_nodes(client, &reads)).await?.found.pop()
+                && stat.ephemeral_owner == session.id
+                && !self.leases.is_in_use(&value_node)
+            {
+                let guards = vec![Guard::Unchanged(key.clone(), Revision::new(stat.mzxid.cast_unsigned()))];
+                let batch = Batch { guards, ops: vec![Op::Delete { key, previous: false }] };
+                self.write(client, &batch, None).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Deletes a session's stray keys after each reconnection, until the session ends.
+///
+/// A restore brings back keys that this handle has deleted and forgotten, and they live as long as the session does
+/// (contract 8.17). A restore always breaks the connection, so this checks only after a reconnection and costs a healthy
+/// session nothing.
+pub(super) async fn sweep(shared: Weak<Shared>, session: Weak<Session>, mut states: StateWatcher) {
+    while !leak_if_cancelled(states.changed()).await.is_terminated() {
+        let mut backoff = backoff();
+        while states.peek_state() == SessionState::SyncConnected {
+            let Some((shared, session)) = shared.upgrade().zip(session.upgrade()) else { return };
+            match shared.delete_strays(&session).await {
+                Err(error) if error.retry() != Retry::Never => backoff.pause().await,
+                _ => break,
+            }
+        }
+    }
+}
+
+/// Awaits a future, and leaks it instead of dropping it while it is pending.
+///
+/// Dropping a pending `StateWatcher::changed` during a state change can corrupt memory. In asyncs-sync 0.4.0,
+/// `Notify::remove` checks for a notification before it takes the lock, and does not check again. It then unlinks a
+/// waiter that was already removed, and so writes into the stack of the notifying thread. This workaround can go once
+/// the oldest zookeeper-client that we accept requires a version of asyncs-sync that checks under the lock.
+///
+/// [`sweep`] cannot poll the state instead, because it must see every reconnection. It is only cancelled when its
+/// runtime shuts down, so a session leaks at most one small future. That future only borrows the watcher, and keeps
+/// neither the session nor its connection alive.
+async fn leak_if_cancelled<F: Future>(future: F) -> F::Output {
+    let mut future = ManuallyDrop::new(Box::pin(future));
+    let output = future.as_mut().await;
+    drop(ManuallyDrop::into_inner(future));
+    output
+}
+
+/// Ends leases at their deadlines until the handle is dropped.
+pub(crate) async fn reap(shared: Weak<Shared>) {
+    loop {
+        let Some(alive) = shared.upgrade() else { return };
+        let deleting = Arc::new(Arc::clone(&alive.leases.deleting).read_owned().await);
+        let now = Instant::now();
+        let (mut due, mut next) = (Vec::new(), None);
+        for lease in locked(&alive.leases.state).leases.values() {
+            let deadline = *locked(&lease.deadline);
+            if deadline <= now {
+                due.push(lease.number);
+            } else if next.is_none_or(|next| deadline < next) {
+                next = Some(deadline);
+            }
+        }
+        for lease in due.into_iter().filter_map(|number| alive.leases.take(number)) {
+            let (shared, deleting) = (Arc::clone(&alive), Arc::clone(&deleting));
+            tokio::spawn(async move {
+                shared.delete_keys(&lease).await;
+                drop(deleting);
+            });
+        }
+        drop(deleting);
+        let leases = Arc::clone(&alive.leases);
+        drop(alive);
+        let changed = leases.changed.notified();
+        match next {
+            Some(next) => tokio::select! {
+                () = changed => {}
+                () = sleep_until(next) => {}
+            },
+            None => changed.await,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+    use tokio::sync::oneshot;
+
+    use super::*;
+
+    #[test]
+    fn a_pending_future_is_leaked_instead_of_dropped() {
+        let (sender, receiver) = oneshot::channel::<()>();
+        assert!(leak_if_cancelled(receiver).now_or_never().is_none());
+        assert!(!sender.is_closed());
+    }
+
+    #[test]
+    fn a_completed_future_is_not_leaked() {
+        let owned = Arc::new(());
+        let captured = Arc::clone(&owned);
+        let future = std::future::poll_fn(move |_| std::task::Poll::Ready(Arc::strong_count(&captured)));
+        assert_eq!(leak_if_cancelled(future).now_or_never(), Some(2));
+        assert_eq!(Arc::strong_count(&owned), 1);
+    }
+}
