@@ -82,6 +82,22 @@ pub(crate) fn is_rerouted(error: &Error) -> bool {
     error.source().is_some_and(<dyn StdError>::is::<Rerouted>)
 }
 
+/// The error source that marks a connection as abandoned because its lookup has found more agents.
+#[derive(Debug)]
+pub(crate) struct NewAddresses;
+
+impl fmt::Display for NewAddresses {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("the host has new addresses")
+    }
+}
+
+impl StdError for NewAddresses {}
+
+pub(crate) fn has_new_addresses(error: &dyn StdError) -> bool {
+    std::iter::successors(error.source(), |&cause| cause.source()).any(<dyn StdError>::is::<NewAddresses>)
+}
+
 /// Strips the prefixes that forwarding servers add to the leader's error message.
 fn innermost(mut text: &str) -> &str {
     const WRAPPERS: [&str; 3] = ["rpc error making call: ", "raft apply failed: ", "apply failed: "];
@@ -245,6 +261,10 @@ pub(crate) fn unanswered(call: Call, source: reqwest::Error) -> Error {
     let (effect, message) = match tls_problem(&source) {
         Some((kind, message)) => return Error::new(kind, message).with_source(source),
         None if source.is_builder() => return Error::invalid("the request cannot be written").with_source(source),
+        None if has_new_addresses(&source) => {
+            let failure = Failure::new(ErrorKind::Unavailable, Effect::NotDone, "the agent cannot be reached");
+            return failure.error(call).with_source(NewAddresses);
+        }
         None if source.is_connect() && was_closed(&source) => {
             (Effect::NotDone, format!("the agent cannot be reached: {cause}; {AT_LIMIT}"))
         }

@@ -1,7 +1,6 @@
 //! Resolves an endpoint's host name, which can stand for several agents, as in Kubernetes. Each address is treated as a separate
 //! agent, so failover works as it does with several endpoints. A *slot* is an agent's stable index among those addresses.
 
-use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -11,8 +10,7 @@ use rustls::ClientConfig;
 use tokio::sync::{Notify, Semaphore};
 
 use crate::client::dial::ADDRESSES;
-
-pub(crate) const NEW_ADDRESSES: &str = "the host has new addresses";
+use crate::error::NewAddresses;
 
 pub(crate) struct Host {
     pub(crate) endpoint: Endpoint,
@@ -88,7 +86,7 @@ impl Resolve for Slot {
             let own = slots.assign(found, number);
             // This error restarts the request, so that it can also use the new agents.
             if slots.agents() > agents {
-                return Err(io::Error::other(NEW_ADDRESSES).into());
+                return Err(NewAddresses.into());
             }
             Ok(Box::new(own.into_iter()) as Addrs)
         })
@@ -101,6 +99,23 @@ mod tests {
 
     fn addresses(text: &str) -> Vec<SocketAddr> {
         text.split(' ').map(|ip| SocketAddr::new(ip.parse().unwrap(), 1)).collect()
+    }
+
+    struct Growing;
+
+    impl Resolve for Growing {
+        fn resolve(&self, _name: Name) -> Resolving {
+            Box::pin(async { Err(NewAddresses.into()) })
+        }
+    }
+
+    #[tokio::test]
+    async fn new_addresses_are_recognized_through_the_http_client() {
+        let builder = reqwest::Client::builder().no_proxy().dns_resolver(Arc::new(Growing));
+        let client = crate::client::http_client::with_tls(builder, None).unwrap().build().unwrap();
+        let failed = client.put("http://localhost:1/").send().await.unwrap_err();
+        let error = crate::error::unanswered(kvdb_net::Call::Write, failed);
+        assert!(crate::error::has_new_addresses(&error) && error.retry() == kvdb_core::Retry::Safe, "{error:?}");
     }
 
     #[test]

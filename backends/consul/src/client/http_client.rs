@@ -39,7 +39,7 @@ pub(super) fn http(dial_timeout: Duration, slot: &Slot) -> Result<reqwest::Clien
 }
 
 #[cfg(feature = "tls")]
-fn with_tls(builder: reqwest::ClientBuilder, tls: Option<&ClientConfig>) -> Result<reqwest::ClientBuilder> {
+pub(super) fn with_tls(builder: reqwest::ClientBuilder, tls: Option<&ClientConfig>) -> Result<reqwest::ClientBuilder> {
     Ok(match tls {
         Some(tls) => builder.tls_backend_preconfigured(tls.clone()),
         // Plain HTTP needs no certificates, and loading the system's CAs would dominate the time to open a handle.
@@ -48,6 +48,6 @@ fn with_tls(builder: reqwest::ClientBuilder, tls: Option<&ClientConfig>) -> Resu
 }
 
 #[cfg(not(feature = "tls"))]
-fn with_tls(builder: reqwest::ClientBuilder, tls: Option<&ClientConfig>) -> Result<reqwest::ClientBuilder> {
+pub(super) fn with_tls(builder: reqwest::ClientBuilder, tls: Option<&ClientConfig>) -> Result<reqwest::ClientBuilder> {
     if tls.is_some() { Err(kvdb_net::without_tls()) } else { Ok(builder) }
 }

@@ -31,14 +31,14 @@ use crate::client::agent::{Agent, RECONSIDER, agents, hosts};
 use crate::client::connections::{Lane, NEW_REPLY};
 use crate::client::dial::{Dialer, Purpose};
 use crate::client::gateway::User;
-use crate::client::host::{NEW_ADDRESSES, Slot};
+use crate::client::host::Slot;
 use crate::client::outcome::Outcome;
 use crate::client::request::receive;
 pub(crate) use crate::client::request::{Reply, Request};
 use crate::client::route::LEADER;
 use crate::config::Settings;
 use crate::config::scope::Scope;
-use crate::error::{challenged, dead_connection, interrupted, queued, rerouted, silent, unanswered};
+use crate::error::{challenged, dead_connection, has_new_addresses, interrupted, queued, rerouted, silent, unanswered};
 use crate::protocol::key_path::Paths;
 use crate::protocol::sizes::Sizes;
 
@@ -176,7 +176,7 @@ impl Client {
                 }
                 Outcome::NewAgents(error) => {
                     // A slow lookup must not eject the agent, because the next one would need its own lookup.
-                    if error.message().contains(NEW_ADDRESSES) {
+                    if has_new_addresses(&error) {
                         agent.health.replied();
                     }
                     return Err(rerouted());
