@@ -155,7 +155,13 @@ impl Search {
         let time_limit = async {
             sleep(SEARCH).await;
             // If no endpoint has been resolved yet, a new search would only restart the lookups.
-            while self.members.load().servers().iter().all(|member| member.lookups.is_waiting()) {
+            while self
+                .members
+                .load()
+                .servers()
+                .iter()
+                .all(|member| member.lookups.unanswered(1, Duration::ZERO).is_some())
+            {
                 sleep(SEARCH).await;
             }
         };

@@ -2,6 +2,19 @@
 //!
 //! Answers are neither cached nor shared, because an address can be reassigned to another store at any time. A handle's
 //! attempts share only the knowledge that a name is slow, which they use to try other hosts and to explain a timeout.
+//!
+//! Each dial calls [`Lookups::resolve`], which records a lookup that takes more than 100 ms. Backends then ask four questions.
+//! A method that starts with `until_` waits until the answer is yes, so that it can race a dial.
+//!
+//! | question | methods | what a backend does if the answer is yes |
+//! |---|---|---|
+//! | Has the call's time run out during a lookup? | `late`, `until_late`, and around a future, `unless_late` and `within_timeout` | It fails the call with an error that names the host. Nothing was sent, so the call is safe to retry. |
+//! | Is a name unanswered, and for how long? | `unanswered`, `until_unanswered` | It tries another host or keeps using an open connection. If the call fails anyway, it blames the DNS instead of the store. |
+//! | Is this attempt only waiting for names that may never be answered? | `until_stuck` for all remaining hosts, `until_silent` for one | It ends the attempt, so that it can report another host's error or dial that host again. |
+//! | Has any lookup been slow during this attempt? | `were_slow_since` | PostgreSQL redials the hosts that have failed, because one may have been promoted in the meantime. |
+//!
+//! The first question needs the call's deadline, which is task-local. Work in another task gets it through [`Lookups::deadline`]
+//! and [`Lookups::with_deadline`].
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -140,11 +153,6 @@ impl Lookups {
         locked(&self.records).values().any(|record| record.updated >= start)
     }
 
-    /// Returns whether a name is waiting for a slow answer.
-    pub fn is_waiting(&self) -> bool {
-        self.unanswered(1, Duration::ZERO).is_some()
-    }
-
     /// Returns an error if at least `hosts` names have been unanswered for `time`.
     pub fn unanswered(&self, hosts: usize, time: Duration) -> Option<ConnectError> {
         self.find(hosts, |_, since| since.elapsed() >= time)
@@ -281,7 +289,7 @@ mod tests {
         let began = Instant::now();
         call(&lookups, 9 * SECOND, 5 * SECOND).await.unwrap();
         assert_eq!(began.elapsed(), 5 * SECOND);
-        assert!(!lookups.is_waiting());
+        assert!(lookups.unanswered(1, Duration::ZERO).is_none());
     }
 
     #[tokio::test(start_paused = true)]
@@ -295,7 +303,7 @@ mod tests {
             assert_eq!(began.elapsed(), 9 * SECOND);
         }
         sleep(RECORD_TTL).await;
-        assert!(!lookups.is_waiting());
+        assert!(lookups.unanswered(1, Duration::ZERO).is_none());
     }
 
     #[tokio::test(start_paused = true)]

@@ -101,7 +101,7 @@ pub(super) async fn dial<T>(
 async fn until_bypassed(host: &Host, dial_timeout: Duration) -> ConnectError {
     let other_is_resolved = async {
         sleep(dial_timeout).await;
-        while host.other_lookups.iter().all(|lookups| lookups.is_waiting()) {
+        while host.other_lookups.iter().all(|lookups| lookups.unanswered(1, Duration::ZERO).is_some()) {
             sleep(RECONSIDER).await;
         }
     };
