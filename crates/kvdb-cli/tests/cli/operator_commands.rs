@@ -76,8 +76,9 @@ fn the_script_for_a_rollback_moves_parked_jobs_to_where_earlier_releases_look() 
     let parked = format!("jobs-failed/7fffffffffffffff.f42400.{failed}");
     kvdb.ok(&["put", &format!("my mail/{parked}"), "failed"]);
     kvdb.ok(&["put", &format!("my mail/tries/{failed}"), &format!("3 {parked}")]);
-    let page = include_str!("../../../../docs/upgrading.md");
-    let script = page.split("```sh\n").nth(1).unwrap().split("```").next().unwrap();
+    let page = include_str!("../../../../docs/upgrading_from_0_1_0.md");
+    let (_, section) = page.split_once("### Delayed jobs and retries").unwrap();
+    let script = section.split("```sh\n").nth(1).unwrap().split("```").next().unwrap();
     let path = format!("{}:{}", binary().parent().unwrap().display(), std::env::var("PATH").unwrap());
     for _ in 0..2 {
         let mut shell = std::process::Command::new("sh");
