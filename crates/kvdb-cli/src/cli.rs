@@ -15,14 +15,14 @@ use crate::commands::{Command, GROUPS};
 
 const AFTER_HELP: &str = "\
 Examples:
-  kvdb demo                                     see what a store promises, on a new file
-  kvdb put config/greeting hello                write a key into ./kvdb.redb
-  kvdb get config/greeting                      print its value
-  kvdb put config/greeting hi --if-value hello  write only if it still is `hello`
-  kvdb put session/42 here --ttl 30s            write a key that expires
-  kvdb watch --tree config --current            print all keys, then every change
-  kvdb lock nightly --wait 5s -- ./backup.sh    run a command while holding a lock
-  kvdb mirror redb:app.redb redb:copy.redb      keep a copy of a store up to date
+  kvdb demo                                   see what a store promises
+  kvdb put greeting hello                     write a key into ./kvdb.redb
+  kvdb get greeting                           print its value
+  kvdb put greeting hi --if-value hello       write only if it is still `hello`
+  kvdb put session/42 here --ttl 30s          write a key that expires
+  kvdb watch --tree session --current         print all keys, then every change
+  kvdb lock nightly --wait 5s -- ./backup.sh  run a command under a lock
+  kvdb mirror redb:app.redb redb:copy.redb    keep a copy of a store up to date
 
 Stores (--store URI, or the environment variable KVDB_URL):
 {stores}
@@ -40,9 +40,9 @@ When the store cannot be reached, a command retries and reports it on stderr. Co
 `elect` without a command and `lock` without --wait if the store is down at the start.
 
 Exit codes:
-  0 success        3 not found            126 the command to run is not executable
-  1 error          4 a condition failed   127 the command to run was not found
-  2 wrong usage    5 timeout              141 the reader of the output has gone
+  0 success       3 not found            126 the command is not executable
+  1 error         4 a condition failed   127 the command was not found
+  2 wrong usage   5 timeout              141 the output's reader has gone
 `lock`, `elect`, `temp` and `group join` exit with the code of the command that they run.";
 
 /// Maps each kvdb command or option to the names that other tools use for it.
@@ -223,11 +223,23 @@ mod tests {
         super::command().debug_assert();
     }
 
-    #[test]
-    fn the_main_help_fits_into_80_columns() {
-        let help = super::command().term_width(80).render_help().to_string();
-        for line in help.lines() {
-            assert!(line.chars().count() <= 80, "{line}");
+    /// Clap wraps each line by itself, which breaks up an indented line and leaves a hand-wrapped sentence ragged.
+    fn assert_help_fits(command: &mut clap::Command) {
+        let name = command.get_name().to_owned();
+        let text = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+        for line in text.lines().filter(|line| line.chars().count() > 80) {
+            assert!(!line.starts_with(' ') && line.ends_with(['.', ':']), "{name}: {line}");
         }
+        for line in command.render_long_help().to_string().lines() {
+            assert!(line.chars().count() <= 80, "{name}: {line}");
+        }
+        command.get_subcommands_mut().for_each(assert_help_fits);
+    }
+
+    #[test]
+    fn every_help_fits_into_80_columns() {
+        let mut command = super::command().term_width(80);
+        command.build();
+        assert_help_fits(&mut command);
     }
 }

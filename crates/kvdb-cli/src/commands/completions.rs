@@ -12,7 +12,9 @@ use crate::store::Context;
 Examples:
   kvdb completions bash > ~/.local/share/bash-completion/completions/kvdb
   kvdb completions fish > ~/.config/fish/completions/kvdb.fish
-  kvdb completions zsh > ~/.zfunc/_kvdb    with `fpath+=~/.zfunc` before `compinit` in ~/.zshrc
+  kvdb completions zsh > ~/.zfunc/_kvdb
+
+For zsh, also put `fpath+=~/.zfunc` before `compinit` in ~/.zshrc.
 
 In bash, fish and zsh, keys are completed, too. They are read from the store that the typed line names with --store, else \
 from the one in KVDB_URL, else from the default store.")]

@@ -23,13 +23,13 @@ use crate::terminal::progress_bar;
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  kvdb import backup.json                   from `kvdb snapshot` or `kvdb export`
-  ssh host kvdb snapshot | kvdb import -    from stdin
-  consul kv export | kvdb import -          also `etcdctl get --prefix '' -w json`
-  kvdb import app.yaml --under app          nested settings: app/db/host
-  kvdb import conf.d --under config         every file is a key: config/app.toml
-  kvdb import backup.json --dry-run         print what would change
-  kvdb import backup.json --force           restore keys that were changed since
+  kvdb import backup.json                 from `kvdb snapshot` or `kvdb export`
+  ssh host kvdb snapshot | kvdb import -  from stdin
+  consul kv export | kvdb import -        also `etcdctl get --prefix '' -w json`
+  kvdb import app.yaml --under app        nested settings: app/db/host
+  kvdb import conf.d --under config       every file is a key: config/app.toml
+  kvdb import backup.json --dry-run       print what would change
+  kvdb import backup.json --force         restore keys that were changed since
 
 If keys of the store have other values, nothing is imported without --force. Keys that are not in the input stay. Leases \
 and TTLs are not restored: the keys become permanent, or --skip-leased leaves them out. Up to 1,000 keys are written in \

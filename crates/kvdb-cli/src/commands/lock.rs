@@ -30,9 +30,9 @@ Examples:
   kvdb lock builds --holders 3 -- make          at most three at a time
   kvdb lock nightly -- sh -c 'echo token $KVDB_FENCING_TOKEN'
   kvdb lock nightly -- kvdb put backed-up today --fenced
-                                                writes only while the lock is held
+                                                writes only under the lock
   kvdb --store 'etcd://host?lock_layout=etcd' lock nightly -- ./backup.sh
-                                                shares the lock with `etcdctl lock`
+                                                shared with `etcdctl lock`
 
 Exits with the code of the command. Exit code 5 has two meanings: the lock was not free in time, or the store did not reply. \
 --conflict-exit-code replaces 5 only if the store names another holder: not in the recovery delay of Redis, and not for a file that \

@@ -24,7 +24,7 @@ const SEARCH: Duration = Duration::from_secs(2);
 #[command(after_help = "\
 Examples:
   kvdb locks
-  kvdb locks ingest                            each shard of the set `ingest`, with its token
+  kvdb locks ingest                            a set's shards and their tokens
   kvdb locks break nightly                     shows the holder, and asks
   kvdb locks break nightly --token 42 --yes    for scripts
 

@@ -34,11 +34,11 @@ use crate::{arguments, key, outage};
 Examples:
   kvdb queue put mail 'welcome user 7'
   kvdb queue put mail 'remind user 7' --delay 72h
-  kvdb queue work mail -- ./send.sh    the job is on its stdin
+  kvdb queue work mail -- ./send.sh      the job is on its stdin
   kvdb queue work mail --until-empty --timeout 30s -- ./send.sh    for cron
   kvdb queue stats
-  kvdb queue ls mail --state retrying    why they fail, and when they are tried again
-  kvdb queue ls mail ID    one job, with its whole reason and value
+  kvdb queue ls mail --state retrying    why they fail, and when they run again
+  kvdb queue ls mail ID                  one job's whole reason and value
   kvdb queue retry mail ID
   kvdb queue cancel mail ID
   kvdb queue dead mail

@@ -20,8 +20,7 @@ use form::Form;
 /// Run a transaction from stdin: if, then, else
 #[derive(Debug, Args)]
 #[command(after_help = r#"
-The input has three parts, separated by empty lines: conditions, the operations if all of them hold, and the operations
-if not. It is the form that `etcdctl txn` reads.
+The input has three parts, separated by empty lines: conditions, the operations if all of them hold, and the operations if not. It is the form that `etcdctl txn` reads.
 
   kvdb txn <<'END'
   value("config/greeting") = "hello"
@@ -36,9 +35,7 @@ if not. It is the form that `etcdctl txn` reads.
 Conditions compare value(KEY), mod(KEY), create(KEY), ver(KEY) or lease(KEY) by =, !=, < or > with a text in quotes.
 Revisions and versions of a key that does not exist are 0; a condition on its value never holds.
 
-Operations are put KEY VALUE [--ttl DURATION | --lease ID], get KEY and del KEY. Except on Consul and ZooKeeper, get and
-del also take TEXT --prefix, KEY --from-key, or a range KEY END without its end. Parts can be empty, and the last ones
-left out. A string with whitespace needs quotes: "\n \t \" \\ \x00 \u00fc are escapes", 'no escapes'.
+Operations are put KEY VALUE [--ttl DURATION | --lease ID], get KEY and del KEY. Except on Consul and ZooKeeper, get and del also take TEXT --prefix, KEY --from-key, or a range KEY END without its end. Parts can be empty, and the last ones left out. A string with whitespace needs quotes: "\n \t \" \\ \x00 \u00fc are escapes", 'no escapes'.
 Other flags of etcdctl, such as --ignore-value, are an error. To use one as a key or a value, put it in quotes.
 
 Examples:
@@ -46,8 +43,7 @@ Examples:
   printf '\nput a 1\nput b 2\n' | kvdb txn            two writes, both or none
   kvdb txn --json < steps.txt
 
-Prints SUCCESS or FAILURE for the part that ran, then each result: OK, a key and its value, or the number of deleted
-keys. Exits with 0 in both cases."#)]
+Prints SUCCESS or FAILURE for the part that ran, then each result: OK, a key and its value, or the number of deleted keys. Exits with 0 in both cases."#)]
 pub(crate) struct Txn {
     #[command(flatten)]
     fenced: Fenced,
