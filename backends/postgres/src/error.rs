@@ -143,7 +143,8 @@ fn by_state(refused: &DbError) -> Failure {
         "25006" | "0A000" => (
             ErrorKind::Unavailable,
             NotDone,
-            ": the server is a read-only replica; name the primary, or all servers of the cluster",
+            ": the server is a replica or was made read-only; name the primary or all servers of the cluster, or turn off \
+             `default_transaction_read_only`",
         ),
         "57014" => (ErrorKind::Timeout, later, ": the role's `statement_timeout` is shorter than the call takes"),
         // Only `Link::isolated` leaves a transaction open, and its `SET LOCAL` overrides the role's limit.

@@ -1,4 +1,4 @@
-//! An internal crate of kvdb: apps depend on `kvdb-client` instead.
+//! This crate is for authors of kvdb backends. Apps depend on `kvdb-client` instead.
 //!
 //! Shared code for the backends of networked stores: endpoints, TLS, credentials, server health, retry classes, paging
 //! and feeds.

@@ -1,16 +1,20 @@
 //! The engine: the trait [`Kvdb`], and its one implementation over any [`Backend`].
 //!
-//! Each part owns its state and uses only the parts before it:
+//! Each part owns its state and builds on the parts before it. The exceptions are `keys::scan` and `lease::strays`, which use
+//! `lock` to recognize the keys of waiters and their claims.
 //!
 //! 1. `core`: the backend, the domain, and whether the handle is open. `deadline` handles timeouts and retries,
 //!    `retries` counts the retries, `slot` lets calls share a request, and `idle` detects a runtime that is not being
-//!    driven.
+//!    driven. `domain` converts between users' keys and absolute keys, and `latch` is a flag that tasks can wait for.
 //! 2. `keys`: reads and writes. **`keys::settle` handles lost replies; on Consul, the backend's `commit.rs` does so
 //!    first.**
 //! 3. `feed`: watches. **`feed::resume` continues a watch after a broken connection.**
 //! 4. `lease`: leases, keep-alives, and clean-up in the background.
 //! 5. `lock`: locks. **The loss of a lock is detected in two places: `lease::session` notices that its lease was lost, and
 //!    `lock::guard` that its key is gone. `lock::guard` reports both.**
+//!
+//! Beside these, `admin` sends administrative requests, `ready` checks that the store can serve this client, and `job_ids`
+//! generates the ids of a queue's jobs.
 //!
 //! `kvdb` defines the trait, and `verbs` implements it by delegating to these parts.
 //!
