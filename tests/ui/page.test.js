@@ -424,16 +424,28 @@ withStore("a lock is broken after a question, and is readable at 420 px", async 
   assert.deepEqual([holder().id, page.errors], ["cron@web2", []]);
 });
 
+withStore("a key with a TTL shows the time that is left", async (store) => {
+  store.run(["put", "session", "here", "--ttl", "1h"]);
+  store.run(["put", "setting", "stays"]);
+  const page = await store.open(browser, await store.serve());
+  await button(page, "session").click();
+  await sees(page, /lease \w+ · (5\d|60) min left as of \d/);
+  await screenshot(page, "ttl");
+  await button(page, "setting").click();
+  await sees(page, /^stays$/);
+  assert.deepEqual([await page.getByText("left as of").count(), page.errors], [0, []]);
+});
+
 withStore("a dead job shows its failure, and is retried after a question", async (store) => {
   store.run(["queue", "put", "mail", "<b>to bob</b>"]);
   store.start(["queue", "work", "mail", "--tries", "1", "--count", "1", "--", "sh", "-c", "exit 7"]);
   const page = await store.open(browser, `${await store.serve("--write")}#queues`);
-  await button(page, "Show").click();
+  await page.getByTitle("The dead jobs").filter({ hasText: /^1$/ }).click();
   await page.getByRole("row", { name: /<b>to bob<\/b> \d+ s ago .*7/ }).waitFor();
   await screenshot(page, "dead");
   assert.match(await answer(page, button(page, "Retry"), false), /^Put the dead job \S+ back into the queue mail\?/);
   const reader = await store.open(browser, `${await store.serve()}#queues`, { viewport: { width: 420, height: 560 } });
-  await button(reader, "Show").click();
+  await reader.getByTitle("The dead jobs").click();
   await sees(reader, "to bob");
   await screenshot(reader, "dead-narrow");
   assert.equal(await button(reader, "Retry").count(), 0);

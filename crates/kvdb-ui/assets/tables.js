@@ -1,6 +1,6 @@
 // The views of locks, queues and members.
 
-import { button, byId, call, dim, element, name, oneAtATime, patch, problem, show, sleep, visible } from "./common.js";
+import { button, byId, call, dim, duration, element, name, oneAtATime, patch, problem, show, sleep, visible } from "./common.js";
 
 /** The locks of a page. */
 const PAGE = 50;
@@ -44,12 +44,7 @@ const lines = (items) => element("ol", {}, ...items.map((item) => element("li", 
 const grouped = (number) => number.toLocaleString("en");
 
 /** @param {number | null} since */
-function age(since) {
-  if (since === null) return "–";
-  const seconds = Math.max(0, (Date.now() - since) / 1000);
-  const [unit, length] = [["d", 86400], ["h", 3600], ["min", 60]].find(([, length]) => seconds >= 2 * length) ?? ["s", 1];
-  return `${Math.floor(seconds / length)} ${unit}`;
-}
+const age = (since) => (since === null ? "–" : duration(Date.now() - since));
 
 /** @param {number | null} since */
 const clock = (since) => element("time", { since }, age(since));
@@ -361,7 +356,7 @@ const queues = view("queues", async () => {
       cell(waiting, opener("waiting", String(waiting))),
       cell(claimed, opener("running", `${counts.running} running`), opener("retrying", `${retrying} retrying`, "bad")),
       cell(scheduled, opener("scheduled", String(scheduled))),
-      cell(dead, badge(String(dead), "bad"), opener("dead", isOpen("dead") ? "Hide" : "Show")),
+      cell(dead, opener("dead", String(dead), "bad")),
     ];
   };
   const rows = await Promise.all([...names].sort().map(row));

@@ -1,6 +1,6 @@
 // The chosen key: its value, its history, and the editor.
 
-import { button, byId, call, dim, element, name, oneAtATime, problem, show, visible } from "./common.js";
+import { button, byId, call, dim, duration, element, name, oneAtATime, problem, show, visible } from "./common.js";
 import { compare, isObjectOrArray, syntaxError } from "./json.js";
 
 let store = { writable: false, history: false };
@@ -43,6 +43,7 @@ const refresh = oneAtATime(async () => {
   const read = { failure: undefined };
   try {
     read.pair = await call("value", { key: shown.key });
+    if (read.pair) read.pair.readAt = new Date();
     if (shown.tab === "History") read.history = await call("history", { key: shown.key });
   } catch (error) {
     read.failure = error.message;
@@ -130,9 +131,18 @@ function draw() {
     buttons.push(button("Delete", remove, { className: "danger" }));
   }
   const facts = pair && `revision ${pair.revision} · created at ${pair.created} · ${pair.size.toLocaleString("en")} ${pair.size === 1 ? "byte" : "bytes"}`;
-  const about = dim(pair ? facts + (pair.lease ? ` · lease ${pair.lease}` : "") : "This key does not exist.");
+  const about = dim(pair ? facts + leaseFacts(pair) : "This key does not exist.");
   const body = tab === "History" ? history() : [pair && element("pre", {}, forms[tab] || "(empty)")];
   show(byId("value"), ...head, about, element("div", { className: "buttons" }, ...buttons), ...body);
+}
+
+/**
+ * A renewal changes no key, so the page can't follow it. It names the time of its reading instead of counting down.
+ * @param {{ lease: string | null, remaining_ms: number | null, readAt: Date }} pair
+ */
+function leaseFacts({ lease, remaining_ms: remaining, readAt }) {
+  if (!lease) return "";
+  return ` · lease ${lease}${remaining === null ? "" : ` · ${duration(remaining)} left as of ${readAt.toLocaleTimeString("en-GB")}`}`;
 }
 
 /**

@@ -1,5 +1,7 @@
 //! The value of a key, its history, and edits.
 
+use std::time::Duration;
+
 use axum::Json;
 use axum::extract::{Query, State};
 use kvdb::prelude::*;
@@ -17,23 +19,32 @@ const RAW_BYTES: usize = 16 << 10;
 /// How many changes the history shows.
 const CHANGES: usize = 50;
 
+/// How long a key's page waits for its lease, whose reply lists all of the lease's keys.
+const LEASE_TIMEOUT: Duration = Duration::from_secs(2);
+
 fn text_of(pair: &KvPair) -> Option<&str> {
     pair.text().filter(|text| text.len() <= TEXT_BYTES)
 }
 
 /// Returns the key, or null. Revisions are strings, because JavaScript numbers have only 53 bits of precision.
 pub(crate) async fn read(State(app): Shared, Query(Named { key }): Query<Named>) -> Reply {
-    let shown = |pair: KvPair| {
-        json!({
-            "text": text_of(&pair),
-            "bytes": pair.value.get(..RAW_BYTES).unwrap_or(&pair.value),
-            "size": pair.value.len(),
-            "created": pair.created_index.to_string(),
-            "revision": pair.modified_index.to_string(),
-            "lease": pair.lease.as_ref().map(ToString::to_string),
-        })
-    };
-    Ok(Json(app.kv.get(&key.0).await?.map_or(Value::Null, shown)))
+    let Some(pair) = app.kv.get(&key.0).await? else { return Ok(Json(Value::Null)) };
+    Ok(Json(json!({
+        "text": text_of(&pair),
+        "bytes": pair.value.get(..RAW_BYTES).unwrap_or(&pair.value),
+        "size": pair.value.len(),
+        "created": pair.created_index.to_string(),
+        "revision": pair.modified_index.to_string(),
+        "lease": pair.lease.as_ref().map(ToString::to_string),
+        "remaining_ms": time_left(&app.kv, &pair).await.map(|left| u64::try_from(left.as_millis()).unwrap_or(u64::MAX)),
+    })))
+}
+
+/// Returns the time until a key expires unless its lease is renewed. The key is shown even if the store can't or won't tell.
+async fn time_left(kv: &Handle, pair: &KvPair) -> Option<Duration> {
+    let lease = pair.lease.as_ref().filter(|_| kv.capabilities().contains(Capabilities::LEASE_INFO))?;
+    let info = tokio::time::timeout(LEASE_TIMEOUT, kv.lease_info(lease, CallOptions::default())).await;
+    Some(info.ok()?.ok()?.remaining)
 }
 
 /// A key with the revision that the page shows; none for a new key.
@@ -89,7 +100,7 @@ pub(crate) async fn history(State(app): Shared, Query(Named { key }): Query<Name
 /// Returns the changed lines with two lines of context, each as its diff sign and its text.
 /// A line keeps its line break, because that can be what has changed.
 fn differences(before: &str, after: &str) -> Vec<(String, String)> {
-    let diff = TextDiff::configure().timeout(std::time::Duration::from_millis(50)).diff_lines(before, after);
+    let diff = TextDiff::configure().timeout(Duration::from_millis(50)).diff_lines(before, after);
     let groups = diff.grouped_ops(2);
     let lines = groups.iter().flatten().flat_map(|op| diff.iter_changes(op));
     lines.map(|line| (line.tag().to_string(), line.value().to_owned())).collect()
