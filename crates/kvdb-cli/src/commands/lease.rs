@@ -9,7 +9,7 @@ use serde_json::json;
 use super::Run;
 use crate::failure::Failure;
 use crate::output::{Output, count_keys, milliseconds};
-use crate::store::{Context, MissingFile, has_option, is_file, parse};
+use crate::store::{Context, MissingFile, parse};
 use crate::{arguments, key};
 
 /// Grant, keep alive, inspect and revoke leases
@@ -68,8 +68,11 @@ impl Run for Lease {
 
 async fn grant(ttl: Duration, mut context: Context) -> Result<(), Failure> {
     // The store is not closed, because that would revoke the lease. A file must therefore sync the grant itself.
-    if is_file(context.uri()) && has_option(context.uri(), "durability") {
-        context.store = Some(parse(context.uri())?.without("durability").reveal());
+    let uri = parse(context.uri())?;
+    if uri.is_file() && uri.option("durability") == Some("none") {
+        // `durability=none` also turns off the default sharing.
+        let uri = if uri.option("shared").is_none() { uri.set("shared", "false") } else { uri };
+        context.store = Some(uri.without("durability").reveal());
     }
     let kv = context.open().await?;
     if !kv.capabilities().contains(Capabilities::SHARED_LEASES) {
