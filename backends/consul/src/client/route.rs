@@ -64,8 +64,8 @@ impl Route {
     }
 
     /// Lets a probe that is waiting for the DNS finish, so that a later request can use its connection. It counts as a miss
-    /// only if the agent is slow too.
-    async fn finish_slow_probe(self: Arc<Self>, dialer: Dialer, reply: impl Future) {
+    /// only if it fails, or if the agent is slow too.
+    async fn finish_slow_probe<T, E>(self: Arc<Self>, dialer: Dialer, reply: impl Future<Output = Result<T, E>>) {
         let Ok(_permit) = self.slow_probes.try_acquire() else { return };
         let count_miss = async {
             dialer.until_resolved().await;
@@ -74,7 +74,11 @@ impl Route {
             std::future::pending().await
         };
         tokio::select! {
-            _ = timeout(super::REPLY_TIMEOUT, reply) => {}
+            reply = timeout(super::REPLY_TIMEOUT, reply) => {
+                if !matches!(reply, Ok(Ok(_))) {
+                    self.missed();
+                }
+            }
             () = count_miss => {}
         }
     }
@@ -169,5 +173,20 @@ impl Agent {
         };
         let leader = body.ok().and_then(|body| serde_json::from_slice::<String>(&body).ok());
         leader.filter(|leader| !leader.is_empty()).ok_or(Step::Agent)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_probe_is_a_miss_if_it_fails_or_the_agent_is_slow() {
+        for (delay, result, misses) in [(PERIOD / 2, Ok(()), 0), (PERIOD / 2, Err(()), 1), (PERIOD * 2, Ok(()), 1)] {
+            let route = Arc::new(Route::new());
+            let reply = sleep(delay).map(|()| result);
+            Arc::clone(&route).finish_slow_probe(Dialer::new(Purpose::Probe), reply).await;
+            assert_eq!(locked(&route.state).misses, misses, "{delay:?} {result:?}");
+        }
     }
 }
