@@ -4,8 +4,9 @@
 
 use std::time::Duration;
 
+use kvdb::prelude::*;
 use kvdb::recipes::LockInspector;
-use kvdb_compat::hmetcd::Kvi;
+use kvdb_compat::hmetcd::{DIST_LOCK_KEY, Kvi};
 use kvdb_sim::{Profile, Sim};
 use tokio::time::sleep;
 
@@ -33,4 +34,33 @@ async fn a_queued_call_waits_through_an_outage_until_its_limit() {
         let locks = LockInspector::new(holder.handle()).list().await.unwrap();
         assert!(locks.iter().all(|lock| lock.waiters.is_empty()), "{profile:?}: {locks:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_wait_for_the_second_layout_ends_with_the_first_lock() -> kvdb::Result<()> {
+    let sim = Sim::like(Profile::Etcd);
+    let options = Options::new().set("lock_layout", "kvdb");
+    let holder = sim.client_with("holder", "", &options)?;
+    let waiter = Kvi::over(sim.client_with("waiter", "", &options)?);
+    let _held = holder.lock(DIST_LOCK_KEY).await?;
+    let outage = async {
+        sleep(2 * SECOND).await;
+        sim.cut("waiter");
+        sleep(25 * SECOND).await;
+        sim.heal("waiter");
+    };
+    let ((), lost) = tokio::join!(outage, waiter.dist_timed_lock(600));
+    assert_eq!(lost.unwrap_err(), ErrorKind::LockLost);
+
+    // Closing also ends the first lock, but must not look like a loss.
+    let close = async {
+        sleep(5 * SECOND).await;
+        waiter.handle().close().await
+    };
+    let (closing, closed) = tokio::join!(close, waiter.dist_timed_lock(600));
+    closing?;
+    assert_eq!(closed.unwrap_err(), ErrorKind::Closed);
+    let locks = LockInspector::new(&holder).list().await?;
+    assert!(locks.iter().all(|lock| lock.waiters.is_empty()), "{locks:?}");
+    Ok(())
 }

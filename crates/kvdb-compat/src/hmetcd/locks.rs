@@ -35,7 +35,8 @@ impl Kvi {
     ///
     /// # Errors
     /// Returns `LockHeld` if this handle already holds or is waiting for the lock, or the store's error if waiting
-    /// fails.
+    /// fails. If [`Kvi::over`] takes the lock in two layouts, returns `LockLost` when it loses the first while waiting for
+    /// the second, for example in an outage.
     ///
     /// # Cancel safety
     /// If the future is dropped, it leaves the queue.
@@ -98,7 +99,16 @@ impl Kvi {
             left = wait.saturating_sub(began.elapsed());
         }
         if needs_own {
-            let own = kv.lock(name).wait(left).await?;
+            // The second wait can outlast an outage that ends the first lock. After a close, that wait returns `Closed`.
+            let loss = async {
+                let error = guards.first()?.lost().await;
+                (!kv.engine().is_closed()).then_some(error)
+            };
+            let own = tokio::select! {
+                biased;
+                own = kv.lock(name).wait(left) => own?,
+                Some(error) = loss => return Err(error),
+            };
             if !guards.iter().all(LockGuard::is_held) {
                 let message = "the lock was lost in one layout during the wait for the other; try again";
                 return Err(Error::new(ErrorKind::LockLost, message).with_operation(Operation::Lock).with_key(name));
