@@ -52,14 +52,19 @@ async fn a_wait_for_the_second_layout_ends_with_the_first_lock() -> kvdb::Result
     let ((), lost) = tokio::join!(outage, waiter.dist_timed_lock(600));
     assert_eq!(lost.unwrap_err(), ErrorKind::LockLost);
 
-    // Closing also ends the first lock, but must not look like a loss.
-    let close = async {
-        sleep(5 * SECOND).await;
-        waiter.handle().close().await
-    };
-    let (closing, closed) = tokio::join!(close, waiter.dist_timed_lock(600));
-    closing?;
-    assert_eq!(closed.unwrap_err(), ErrorKind::Closed);
+    // Closing also ends the first lock, but must not look like a loss, even while a slow request is in flight.
+    for seconds in 1..10 {
+        let name = format!("slow-{seconds}");
+        let slow = Kvi::over(sim.client_with(&name, "", &options)?);
+        sim.delay(&name, SECOND * 2 / 3);
+        let close = async {
+            sleep(seconds * SECOND).await;
+            slow.handle().close().await
+        };
+        let (closing, closed) = tokio::join!(close, slow.dist_timed_lock(600));
+        closing?;
+        assert_eq!(closed.unwrap_err(), ErrorKind::Closed, "after {seconds} s");
+    }
     let locks = LockInspector::new(&holder).list().await?;
     assert!(locks.iter().all(|lock| lock.waiters.is_empty()), "{locks:?}");
     Ok(())
