@@ -215,7 +215,7 @@ fn empty_if_unfinished(file: &File, create: bool) -> Result<bool, Failure> {
 
 /// Whether a file has only zeros and perhaps a header without magic bytes, so that emptying it loses nothing.
 fn is_unfinished(mut file: &File) -> io::Result<bool> {
-    /// More than the size of a new database: 1 MiB and a header.
+    /// More than the size of a new database, which is at most 1 MiB and a header.
     const NEW: u64 = 4 << 20;
     /// The header fills the first page, and records the page size after the magic bytes.
     const PAGE: u32 = 4096;

@@ -14,7 +14,7 @@ use crate::file::Opened;
 use crate::group;
 use crate::store::{FileStore, Phase};
 
-/// Free space that is not worth reclaiming. A new file and its journal take 2 MiB.
+/// Free space that is not worth reclaiming. A new file and its journal take up to 2 MiB.
 const SLACK: u64 = 4 << 20;
 
 /// With more data than this, shrinking is postponed until close, because moving the data would delay keep-alives too long.

@@ -107,6 +107,9 @@ fn a_disk_without_locks_is_refused_unless_the_file_is_not_shared() {
             assert!(!has_socket(&mac.kvdb.path("")));
         }
     }
+    // This error can mean that the locks have only failed for now, so another process may hold one.
+    let error = error_of(&put("redb:store.redb?shared=false", Errno::NOLCK));
+    assert_eq!(fs::read(mac.kvdb.path("store.redb")).unwrap(), b"", "{error}");
     let unshared = put("redb:store.redb?shared=false", Errno::NOSYS);
     assert!(unshared.status.success(), "{unshared:?}");
 }
