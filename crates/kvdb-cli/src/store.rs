@@ -46,8 +46,8 @@ pub(crate) fn parse(uri: &str) -> Result<StoreUri, Failure> {
 fn not_linked(name: &str, error: Error) -> Error {
     let Some(feature) = kvdb::feature_of(name).filter(|_| error == ErrorKind::UnknownBackend) else { return error };
     let message = format!(
-        "this kvdb was built without `{name}`; in a clone of the repository, `cargo install --path crates/kvdb-cli \
-         --features {feature}` installs it with `{name}`"
+        "this kvdb was built without `{name}`; in a clone of the repository, `cargo install --locked --path \
+         crates/kvdb-cli --features {feature}` installs it with `{name}`"
     );
     Error::new(ErrorKind::UnknownBackend, message)
 }
@@ -370,7 +370,7 @@ mod tests {
     fn a_store_that_this_build_does_not_have_can_be_installed() {
         let message = |name| not_linked(name, Error::new(ErrorKind::UnknownBackend, "unknown")).to_string();
         for (name, feature) in [("etcd", "etcd"), ("zk", "zookeeper")] {
-            let command = format!("`cargo install --path crates/kvdb-cli --features {feature}`");
+            let command = format!("`cargo install --locked --path crates/kvdb-cli --features {feature}`");
             assert!(message(name).contains(&command), "{}", message(name));
         }
         assert!(!message("nope").contains("cargo"));
