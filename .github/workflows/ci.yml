@@ -21,7 +21,7 @@ jobs:
         # A change runs `.ci/run`. The weekly run, and one that is started by hand, add the slow checks.
         script: >-
           ${{ fromJSON((github.event_name == 'push' || github.event_name == 'pull_request') && '[".ci/run"]' ||
-          '[".ci/run", "./test builds", "./test systems", "./test soak", "./test mutants", "./test sim 0 10000", ".ci/deny advisories", ".ci/oldest-rust"]') }}
+          '[".ci/run", "./test builds", "./test systems", "./test soak", "./test mutants", "./test sim 0 10000", ".ci/deny advisories", ".ci/oldest-rust", ".ci/newest-dependencies"]') }}
     runs-on: ubuntu-latest
     timeout-minutes: 90
     container:
