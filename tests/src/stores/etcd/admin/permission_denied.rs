@@ -32,7 +32,6 @@ pub(super) async fn every_call(on: Fixture) -> Proof {
         AdminRequest::UpdateMember { host: host.clone(), port, name: name.clone() },
         AdminRequest::RemoveMember { name, host },
         AdminRequest::RemoveMemberById { id },
-        AdminRequest::ListMembers { within: None },
         AdminRequest::Defragment { endpoint: endpoint.clone(), timeout: Duration::from_secs(10) },
     ] {
         let named = format!("{request:?}");
@@ -42,6 +41,14 @@ pub(super) async fn every_call(on: Fixture) -> Proof {
             }
             other => fail!("{named}: {other:?}"),
         }
+    }
+    // The list includes each member's status, which only some versions of etcd show to such a user:
+    // https://github.com/etcd-io/etcd/pull/21666
+    let (may_read_status, _) = on.etcdctl(&["--user=me:word", "endpoint", "status"]).await?;
+    match me.admin(AdminRequest::ListMembers { within: Some(Duration::from_secs(60)) }).await {
+        Ok(AdminReply::Members(members)) if may_read_status => ensure_eq!(Vec::from_iter(members.into_keys()), [id]),
+        Err(error) if error == ErrorKind::PermissionDenied && !may_read_status => {}
+        other => fail!("ListMembers, while may_read_status is {may_read_status}: {other:?}"),
     }
     // These calls do not need the server.
     ensure_eq!(me.admin(AdminRequest::Endpoints).await?, AdminReply::Endpoints(vec![endpoint.clone()]));
