@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
 use kvdb_servers::{
-    Consul, ConsulSetup, Etcd, EtcdSetup, Postgres, PostgresSetup, Redis, RedisSetup, ZooKeeper, ZooKeeperSetup,
+    Consul, ConsulSetup, Etcd, EtcdSetup, Postgres, PostgresSetup, Process, Redis, RedisSetup, ZooKeeper,
+    ZooKeeperSetup, ports,
 };
 use kvdb_test_helpers::until_blocking;
 
@@ -44,6 +45,16 @@ fn next_step(heading: &str, start: &str) -> &'static str {
     text.split('`').find(|code| code.starts_with(start)).unwrap()
 }
 
+/// Returns the page's first inline code that starts with `start`.
+fn inline(start: &str) -> &'static str {
+    MOVING.split('`').find(|code| code.starts_with(start)).unwrap()
+}
+
+fn servers() -> PathBuf {
+    let named = std::env::var_os("KVDB_SERVERS_DIR");
+    named.map_or(concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/servers").into(), PathBuf::from)
+}
+
 fn has_line(output: &[u8], line: &str) -> bool {
     String::from_utf8_lossy(output).lines().any(|printed| printed == line)
 }
@@ -61,9 +72,6 @@ impl Shell {
 
     /// Runs a script without `-e`, because a reader's shell also continues after an error.
     fn run(&self, script: &str) -> Output {
-        let servers = std::env::var_os("KVDB_SERVERS_DIR");
-        let servers =
-            servers.map_or(concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/servers").into(), PathBuf::from);
         let script = format!(
             "kvdb() {{ \"$0\" --timeout 60s \"$@\"; }}
             PATH=$1/etcd/usr/bin:$1/consul/usr/bin:$1/redis/usr/bin:$PATH
@@ -72,7 +80,7 @@ impl Shell {
             self.variables
         );
         let mut shell = Command::new("bash");
-        shell.args(["-c", &script]).arg(binary()).arg(servers);
+        shell.args(["-c", &script]).arg(binary()).arg(servers());
         shell.current_dir(self.kvdb.path("")).stdin(Stdio::null()).output().unwrap()
     }
 
@@ -212,12 +220,13 @@ fn a_snapshot_restores_a_file_that_no_longer_exists() {
 
 /// Follows the manual's way through a spare server. `transfer` backs up the live server, and loads the backup into the spare one.
 fn restore_through_a_spare_server(live: &str, spare: &str, transfer: impl FnOnce()) {
-    let snapshot = MOVING.split('`').find(|code| code.starts_with(r#"kvdb --store "$SPARE" snapshot"#)).unwrap();
+    let snapshot = inline(r#"kvdb --store "$SPARE" snapshot"#);
     let shell = Shell::new(&format!("STORE='{live}domain=app' SPARE='{spare}domain=app' OTHER='{live}domain=other'"));
     shell.ok(r#"kvdb --store "$STORE" put saved 1; kvdb --store "$STORE" put leased 1 --ttl 1h"#);
     shell.ok(r#"kvdb --store "$OTHER" put other old"#);
     transfer();
     shell.ok(r#"kvdb --store "$STORE" put newer 1; kvdb --store "$OTHER" put other new"#);
+    assert_eq!(shell.ok(inline(r#"kvdb --store "$SPARE" ls"#)).lines().last(), Some("saved"));
     shell.ok(snapshot);
     shell.assert_says(steps(MOVING, "Restore a backup", "del --all"), "restored");
     assert_eq!(shell.ok(r#"kvdb --store "$STORE" ls --keys"#), "saved\n");
@@ -253,6 +262,41 @@ fn a_snapshot_of_etcd_restores_only_the_apps_keys() {
     let spare = Etcd::start(EtcdSetup::default()).unwrap();
     let transfer = || spare.restore(&live.save_snapshot().unwrap(), &[]).unwrap();
     restore_through_a_spare_server(&format!("{}?", live.uri()), &format!("{}?", spare.uri()), transfer);
+}
+
+#[test]
+#[ignore = "needs: servers; run: gate"]
+fn a_snapshot_of_consul_is_loaded_only_into_the_spare_agent() {
+    let live = Consul::start(ConsulSetup::default()).unwrap();
+    let ports = ports::free(3).unwrap();
+    let with_free_ports = |command: &str| {
+        let words = command.split(' ').map(|word| {
+            let mut substitutes = ["18500", "18300", "18301"].into_iter().zip(&ports);
+            let substituted = substitutes.find_map(|(port, free)| Some(format!("{}{free}", word.strip_suffix(port)?)));
+            substituted.unwrap_or_else(|| word.to_owned())
+        });
+        Vec::from_iter(words).join(" ")
+    };
+    let shell = Shell::new(&format!("export CONSUL_HTTP_ADDR={}", live.member(0).unwrap().endpoint()));
+    let spare_uri = format!("consul://127.0.0.1:{}?", ports[0]);
+    let mut spare = None;
+    restore_through_a_spare_server(&format!("{}?", live.uri()), &spare_uri, || {
+        shell.ok("consul snapshot save backup.snap; consul kv put unrelated new");
+        let load = with_free_ports(inline("consul snapshot restore"));
+        let early = shell.run(&load);
+        assert!(!early.status.success(), "the backup was loaded although no spare agent runs: {early:?}");
+
+        let mut start = with_free_ports(inline("consul agent"));
+        if shell.ok("consul agent -help 2>&1 || true").contains("-grpc-tls-port") {
+            start = format!("{start} {}", inline("-grpc-tls-port"));
+        }
+        let consul = servers().join("consul/usr/bin/consul");
+        spare = Some(Process::spawn(&consul, start.split(' ').skip(1), &shell.kvdb.path("spare.log")).unwrap());
+        let read = format!("kvdb --store '{spare_uri}' ls");
+        until_blocking("the spare agent has a leader", || shell.run(&read).status.success());
+        shell.ok(&load);
+    });
+    assert_eq!(shell.ok("consul kv get unrelated"), "new\n");
 }
 
 #[test]
