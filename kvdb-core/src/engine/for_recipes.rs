@@ -114,6 +114,11 @@ impl Engine {
         self.core.until_closed().await;
     }
 
+    /// Returns the permits that pace the calls that queue for this lock again after an outage.
+    pub(crate) fn lock_probes(&self, name: &str) -> Arc<tokio::sync::Semaphore> {
+        self.locks.probes.permits(name)
+    }
+
     /// Validates a put that uses a lease with the given TTL, without contacting the store.
     ///
     /// # Errors

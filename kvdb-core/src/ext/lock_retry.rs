@@ -4,6 +4,7 @@ use std::any::Any;
 use std::ops::ControlFlow;
 use std::time::Duration;
 
+use futures_util::future::OptionFuture;
 use tokio::time::Instant;
 
 use crate::backend::sleep;
@@ -60,12 +61,17 @@ pub(crate) async fn acquire<K: Kvdb + ?Sized>(
 /// Resolves when a read succeeds or fails permanently, or when the handle is closed. Unlike an attempt to lock, a read
 /// leaves nothing to clean up if the wait ends in the meantime.
 async fn until_reachable<K: Kvdb + ?Sized>(kv: &K, name: &str) {
+    let permits = handle_of(kv).map(|handle| handle.engine().lock_probes(name));
     loop {
         sleep(RETRY_PAUSE).await;
+        let probe = async {
+            let _permit = OptionFuture::from(permits.as_ref().map(|permits| permits.acquire())).await;
+            kv.lock_holder_opts(name, CallOptions::default()).await
+        };
         let read = tokio::select! {
             biased;
             () = until_closed(kv) => return,
-            read = kv.lock_holder_opts(name, CallOptions::default()) => read,
+            read = probe => read,
         };
         if !read.is_err_and(|error| is_outage(kv, &error)) {
             return;

@@ -9,6 +9,8 @@ mod configuration;
 mod diagnostics;
 #[cfg(all(test, feature = "sim", feature = "no-quorum"))]
 mod lock_outages;
+#[cfg(all(test, feature = "sim"))]
+mod lock_probes;
 mod malformed_uris;
 #[cfg(all(test, feature = "sim", feature = "no-quorum", feature = "blocking"))]
 mod no_quorum;

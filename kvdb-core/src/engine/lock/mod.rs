@@ -5,6 +5,7 @@
 //! - [`acquire`]: the steps of a call through the queue, and what happens if a reply is lost or the caller gives up.
 //! - [`tail`]: the part of a long queue that a waiter reads.
 //! - [`wait`]: waiting for earlier waiters to leave.
+//! - [`probes`]: pacing the calls that queue again after an outage.
 //! - [`guard`]: a held lock. **The loss of a lock is detected in [`guard::Held::detect_loss`]**, which also waits for
 //!   the loss of the lock's lease ([`crate::engine::lease`], `session.rs`).
 //! - [`delay`]: the protection of a holder whose lease ends early.
@@ -37,6 +38,7 @@ mod ids;
 mod inspect;
 mod observe;
 mod portworx;
+mod probes;
 mod queue;
 mod tail;
 mod tree;
@@ -58,6 +60,7 @@ pub(crate) struct Locks {
     pub(crate) settings: Mutex<LockSettings>,
     waiter_ids: ids::WaiterIds,
     recent: guard::Recent,
+    pub(crate) probes: probes::Probes,
     pub(crate) trace: OnceLock<Trace>,
 }
 
@@ -73,8 +76,17 @@ pub(crate) struct LockSettings {
 
 impl Locks {
     pub(crate) fn new(leases: Arc<Leases>, layout: LockLayout, ttl: Duration, settings: LockSettings) -> Self {
-        let (core, (waiter_ids, recent)) = (Arc::clone(&leases.core), Default::default());
-        Self { core, leases, layout, ttl, settings: Mutex::new(settings), waiter_ids, recent, trace: OnceLock::new() }
+        Self {
+            core: Arc::clone(&leases.core),
+            leases,
+            layout,
+            ttl,
+            settings: Mutex::new(settings),
+            waiter_ids: ids::WaiterIds::default(),
+            recent: guard::Recent::default(),
+            probes: probes::Probes::default(),
+            trace: OnceLock::new(),
+        }
     }
 
     pub(crate) async fn lock_holder(&self, name: &str, options: CallOptions) -> Result<Option<LockHolder>> {

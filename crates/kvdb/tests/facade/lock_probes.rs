@@ -1,0 +1,164 @@
+//! Tests how the calls that wait for one lock take turns to probe the store after an outage (contract 8.3).
+#![allow(clippy::unwrap_used)]
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use futures_util::future::{BoxFuture, join_all};
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+use kvdb::Operation;
+use kvdb::prelude::*;
+use kvdb::recipes::LockInspector;
+use kvdb::sim::{Profile, Sim};
+use kvdb::wrapper::{Before, Call, End, Interceptor, Placement};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep, timeout};
+
+const SECOND: Duration = Duration::from_secs(1);
+/// Longer than both a call's timeout and a lock's TTL.
+const OUTAGE: Duration = Duration::from_secs(25);
+const WAIT: Duration = Duration::from_secs(200);
+const CONCURRENT_PROBES: usize = 4;
+
+type Calls = FuturesUnordered<BoxFuture<'static, Result<()>>>;
+
+/// Records the highest number of probes in flight. Each probe holds a clone of `in_flight`.
+#[derive(Debug, Default)]
+struct Probes {
+    in_flight: Arc<()>,
+    peak: AtomicUsize,
+}
+
+impl Interceptor for Probes {
+    type Note = Option<Arc<()>>;
+
+    fn name(&self) -> &'static str {
+        "probes"
+    }
+
+    fn placement(&self) -> Placement {
+        Placement::Observe
+    }
+
+    fn before<'a>(&'a self, call: &Call<'_>) -> Before<'a, Self::Note> {
+        if call.operation != Operation::LockHolder {
+            return Before::Go(None);
+        }
+        self.peak.fetch_max(Arc::strong_count(&self.in_flight), Ordering::Relaxed);
+        Before::Go(Some(Arc::clone(&self.in_flight)))
+    }
+
+    fn after(&self, _: Self::Note, _: &Call<'_>, _: &End<'_>) {}
+}
+
+/// The locks `job` and `other`, which another client holds until the waiters' outage is over.
+struct Contended {
+    sim: Sim,
+    /// The waiters' handle.
+    kv: Handle,
+    held: Vec<LockGuard>,
+}
+
+impl Contended {
+    async fn new(profile: Profile) -> Self {
+        let sim = Sim::like(profile);
+        let holder = sim.client("holder").unwrap();
+        let held = vec![holder.lock("job").await.unwrap(), holder.lock("other").await.unwrap()];
+        Self { kv: sim.client("waiters").unwrap(), sim, held }
+    }
+
+    /// Returns a call that acquires a lock and releases it.
+    fn call(&self, name: &'static str) -> BoxFuture<'static, Result<()>> {
+        let kv = self.kv.clone();
+        async move { kv.lock(name).wait(WAIT).await?.release().await }.boxed()
+    }
+
+    fn spawn(&self, name: &'static str) -> JoinHandle<Result<()>> {
+        tokio::spawn(self.call(name))
+    }
+
+    /// Cuts the waiters off and frees both locks. Returns `stalled` calls for `job` that were last polled in that outage.
+    async fn outage(&mut self, stalled: usize) -> Calls {
+        let mut calls: Calls = (0..stalled).map(|_| self.call("job")).collect();
+        let outage = async {
+            sleep(5 * SECOND).await;
+            self.sim.cut("waiters");
+            sleep(OUTAGE).await;
+        };
+        tokio::select! {
+            Some(ended) = calls.next() => unreachable!("a call ended during the outage: {ended:?}"),
+            () = outage => {}
+        }
+        for lock in self.held.drain(..) {
+            lock.release().await.unwrap();
+        }
+        // The probes in flight time out, so the stalled calls get their turns.
+        sleep(OUTAGE).await;
+        self.sim.heal("waiters");
+        calls
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn four_calls_probe_at_once_and_every_call_gets_the_lock() {
+    for profile in [Profile::Etcd, Profile::Consul, Profile::ZooKeeper, Profile::Postgres, Profile::Redis] {
+        let mut locks = Contended::new(profile).await;
+        let probes = Arc::new(Probes::default());
+        locks.kv.wrap(probes.clone()).unwrap();
+        let calls: Vec<_> = (0..30).map(|_| locks.spawn("job")).collect();
+        let _none_stalled = locks.outage(0).await;
+        for ended in join_all(calls).await {
+            ended.unwrap().unwrap();
+        }
+        assert_eq!(probes.peak.load(Ordering::Relaxed), CONCURRENT_PROBES, "{profile:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_call_that_waits_for_its_turn_ends_with_its_wait() {
+    let mut locks = Contended::new(Profile::ZooKeeper).await;
+    let started = Instant::now();
+    let call = locks.spawn("job");
+    let _stalled = locks.outage(CONCURRENT_PROBES).await;
+    let error = call.await.unwrap().unwrap_err();
+    assert!(error.is_transient() && error.key() == Some("job"), "{error}");
+    assert_eq!(started.elapsed().as_secs(), WAIT.as_secs());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_call_that_waits_for_its_turn_ends_when_the_handle_is_closed() {
+    let mut locks = Contended::new(Profile::ZooKeeper).await;
+    let call = locks.spawn("job");
+    let _stalled = locks.outage(CONCURRENT_PROBES).await;
+    sleep(OUTAGE).await;
+    assert!(!call.is_finished());
+    locks.kv.close().await.unwrap();
+    assert_eq!(timeout(SECOND, call).await.unwrap().unwrap().unwrap_err(), ErrorKind::Closed);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_dropped_call_gives_up_its_turn_and_leaves_no_waiter() {
+    let mut locks = Contended::new(Profile::ZooKeeper).await;
+    let dropped: Vec<_> = (0..CONCURRENT_PROBES).map(|_| locks.spawn("job")).collect();
+    let call = locks.spawn("job");
+    let stalled = locks.outage(2 * CONCURRENT_PROBES).await;
+    sleep(OUTAGE).await;
+    for call in dropped {
+        call.abort();
+        assert!(call.await.unwrap_err().is_cancelled());
+    }
+    assert!(!call.is_finished());
+    drop(stalled);
+    timeout(5 * SECOND, call).await.unwrap().unwrap().unwrap();
+    assert!(LockInspector::new(&locks.kv).list().await.unwrap().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn calls_that_are_no_longer_polled_do_not_delay_another_lock() {
+    let mut locks = Contended::new(Profile::ZooKeeper).await;
+    let call = locks.spawn("other");
+    let _stalled = locks.outage(CONCURRENT_PROBES).await;
+    timeout(5 * SECOND, call).await.unwrap().unwrap().unwrap();
+}
