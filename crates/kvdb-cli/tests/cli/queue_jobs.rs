@@ -1,13 +1,14 @@
-//! Tests the `kvdb queue` commands that list, retry and drop jobs.
+//! Tests the `kvdb queue` commands that list, retry and drop jobs, and how a job reaches its command.
 
 use std::fs::File;
 use std::io::Read as _;
+use std::process::{Command, Stdio};
 
 use rustix::termios::{Winsize, tcsetwinsize};
 use serde_json::{Value, json};
 use unicode_width::UnicodeWidthStr as _;
 
-use crate::command::{Kvdb, open_terminal};
+use crate::command::{Kvdb, binary, finish, open_terminal};
 
 /// Writes dead jobs, and returns their ids.
 fn dead_jobs(kvdb: &Kvdb, count: u32, reason: &str, value: &str) -> Vec<String> {
@@ -97,4 +98,32 @@ fn an_error_about_a_job_makes_no_claim_about_a_key() {
         assert!(text.matches(id).count() == 2 && !text.contains("key"), "{text}");
         assert_eq!(kvdb.run(&["queue", verb, "mail", id, "--json"]).error()["kind"], kind);
     }
+}
+
+#[test]
+#[ignore = "needs: linux; run: gate"]
+fn a_command_can_seek_in_its_job_although_there_is_no_temporary_directory() {
+    let kvdb = Kvdb::new();
+    kvdb.ok(&["queue", "put", "mail", "hello"]);
+    // `tac` reads its input backwards, and fails on a pipe unless it can copy it to `TMPDIR`.
+    let mut work = kvdb.command(&["queue", "work", "mail", "--until-empty", "--", "tac"]);
+    let ran = finish(work.env("TMPDIR", kvdb.path("missing")).spawn().unwrap());
+    assert!(ran.code == 0 && ran.out == "hello", "{ran:?}");
+    assert_eq!(kvdb.ok(&["ls"]), "");
+}
+
+#[test]
+fn a_job_that_cannot_be_written_stays_in_the_queue_and_the_error_names_tmpdir() {
+    let kvdb = Kvdb::new();
+    kvdb.ok(&["queue", "put", "mail", "hello"]);
+    // A second process owns the store's file, because the worker can't write to any file, even one in memory.
+    let mut owner = kvdb.start(&["lock", "owner", "--", "sh", "-c", "echo held; exec sleep 600"]);
+    assert_eq!(owner.line(), "held");
+    let mut work = Command::new("sh");
+    work.args(["-c", r#"trap '' XFSZ; ulimit -f 0; exec "$0" queue work mail --until-empty -- cat"#]).arg(binary());
+    work.current_dir(kvdb.path("")).env_remove("KVDB_URL").stdout(Stdio::piped()).stderr(Stdio::piped());
+    let ran = finish(work.spawn().unwrap());
+    assert!(ran.code == 1 && ran.err.contains("TMPDIR"), "{ran:?}");
+    let script = r#"printf '%s ' "$KVDB_JOB_ATTEMPT"; cat"#;
+    assert_eq!(kvdb.ok(&["queue", "work", "mail", "--until-empty", "--", "sh", "-c", script]), "1 hello");
 }

@@ -2,8 +2,9 @@ mod job_table;
 mod jobs;
 
 use std::ffi::OsString;
+use std::fs::File;
 use std::future::poll_fn;
-use std::io::{IsTerminal as _, Seek as _, Write as _};
+use std::io::{self, IsTerminal as _, Seek as _, Write as _};
 use std::path::Path;
 use std::pin::pin;
 use std::process::ExitStatus;
@@ -368,10 +369,9 @@ impl Work {
         variables
             .extend([("KVDB_JOB_ID", key::shown(&job.id).into_owned()), ("KVDB_JOB_ATTEMPT", job.attempt.to_string())]);
         let ran = async {
-            let input = tempfile::tempfile()
-                .and_then(|mut file| file.write_all(&job.value).and_then(|()| file.rewind()).map(|()| file));
-            let input =
-                input.map_err(|error| Failure::Io("cannot write the job to a temporary file".to_owned(), error))?;
+            let action =
+                "cannot write the job to a temporary file (set TMPDIR to a writable directory with free space)";
+            let input = input_file(&job.value).map_err(|error| Failure::Io(action.to_owned(), error))?;
             let mut command = job::Job::new(&self.command, &variables, self.job, grace);
             (command.input, command.finishes, signals.passed_on) = (Some(input), self.finish_job, false);
             command.run(&job, signals).await
@@ -402,4 +402,22 @@ impl Work {
             }
         })
     }
+}
+
+/// Returns an anonymous file that contains a job's value. Unlike a pipe, a file lets the command seek in its input.
+fn input_file(value: &[u8]) -> io::Result<File> {
+    let fill = |mut file: File| {
+        file.write_all(value)?;
+        file.rewind()?;
+        Ok(file)
+    };
+    let on_disk = tempfile::tempfile().and_then(fill);
+    // A container may have no writable directory.
+    #[cfg(target_os = "linux")]
+    if on_disk.is_err()
+        && let Ok(in_memory) = rustix::fs::memfd_create("kvdb-job", rustix::fs::MemfdFlags::CLOEXEC)
+    {
+        return fill(in_memory.into());
+    }
+    on_disk
 }
