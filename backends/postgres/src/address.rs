@@ -114,7 +114,12 @@ fn is_socket(host: &str) -> bool {
 
 /// Returns the host and the port of an endpoint. The directory of a socket is percent-encoded if it comes from a URI.
 fn split(endpoint: &str) -> Result<(String, u16)> {
-    if endpoint.contains("://") {
+    if let Some((scheme, _)) = endpoint.split_once("://") {
+        if matches!(scheme.to_ascii_lowercase().as_str(), "postgres" | "postgresql") {
+            return Err(invalid(
+                "an endpoint of PostgreSQL is host:port, not a URI: pass the URI to `kvdb::connect` instead",
+            ));
+        }
         return Err(invalid(
             "an endpoint of PostgreSQL is host:port, and a URI begins with `postgres://`: remove a driver's suffix such as \
              `+asyncpg` from the scheme, and choose TLS with the option `sslmode`",

@@ -6,6 +6,9 @@
 mod crate_readmes;
 #[cfg(feature = "sim")]
 mod daylight_saving;
+#[cfg(all(unix, feature = "memory", feature = "redb", feature = "tls"))]
+#[cfg(all(feature = "etcd", feature = "consul", feature = "zookeeper", feature = "postgres", feature = "redis"))]
+mod endpoints;
 #[cfg(all(feature = "redb", feature = "log", feature = "no-quorum"))]
 mod examples;
 #[cfg(feature = "sim")]
