@@ -231,3 +231,42 @@ async fn lock_opts_and_a_default_wait_without_a_handle_make_one_attempt() {
     assert_eq!(default_wait.unwrap_err(), ErrorKind::LockLost);
     assert_eq!(explicit_wait.unwrap_err(), held_by_holder());
 }
+
+/// Partitions the client `both` while it waits for `second`, takes the lock `first` from it, and releases `second`.
+async fn take_the_first_lock_during_the_second_wait(sim: &Sim, second: LockGuard) -> LockGuard {
+    sleep(SECOND).await;
+    sim.cut("both");
+    let first = sim.client("next").unwrap().lock("first").await.unwrap();
+    sleep(OUTAGE).await;
+    second.release().await.unwrap();
+    sim.heal("both");
+    first
+}
+
+#[tokio::test(start_paused = true)]
+async fn is_held_reveals_a_lock_that_was_lost_during_the_wait_for_a_second_one() {
+    for profile in PROFILES {
+        let sim = Sim::like(profile);
+        let busy = sim.client("holder").unwrap().lock("second").await.unwrap();
+        let kv = sim.client("both").unwrap();
+        let first = kv.lock("first").await.unwrap();
+        let (second, next) =
+            tokio::join!(kv.lock("second").into_future(), take_the_first_lock_during_the_second_wait(&sim, busy));
+        assert!(second.unwrap().is_held() && next.is_held(), "{profile:?}");
+        assert!(!first.is_held(), "{profile:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_nested_run_is_cancelled_when_the_outer_lock_is_lost() {
+    for profile in PROFILES {
+        let sim = Sim::like(profile);
+        let busy = sim.client("holder").unwrap().lock("second").await.unwrap();
+        let kv = sim.client("both").unwrap();
+        let nested = kv.lock("first").run(async |_| kv.lock("second").run(async |_| kv.put("ran", "1").await).await);
+        let (ran, _next) = tokio::join!(nested, take_the_first_lock_during_the_second_wait(&sim, busy));
+        assert_eq!(ran.unwrap_err(), ErrorKind::LockLost, "{profile:?}");
+        kv.lock("second").await.unwrap().release().await.unwrap();
+        assert_eq!(kv.get("ran").await.unwrap(), None, "{profile:?}");
+    }
+}

@@ -56,6 +56,10 @@ impl<'a, K: Kvdb + ?Sized> Lock<'a, K> {
     /// again at the end when the store is back, and wrappers see each attempt as a separate call. If the wait ends
     /// during an outage, the error is [transient](Error::is_transient). On a [`Kvdb`] that is not a
     /// [`Handle`](crate::Handle), this requires an explicit `wait` ([contract 8.3](crate::contract#8.3)).
+    ///
+    /// A lock that you already hold can be lost during such an outage, and this call still succeeds. To hold two locks
+    /// safely, nest [`run`](Self::run) calls, fence your writes with both locks, or check [`LockGuard::is_held`] on the
+    /// first lock after you have acquired the second.
     pub fn wait(mut self, wait: Duration) -> Self {
         self.options.wait = Some(wait);
         self
