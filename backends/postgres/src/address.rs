@@ -117,7 +117,7 @@ fn split(endpoint: &str) -> Result<(String, u16)> {
     if let Some((scheme, _)) = endpoint.split_once("://") {
         if matches!(scheme.to_ascii_lowercase().as_str(), "postgres" | "postgresql") {
             return Err(invalid(
-                "an endpoint of PostgreSQL is host:port, not a URI: pass the URI to `kvdb::connect` instead",
+                "a PostgreSQL endpoint is host:port or a socket's directory, not a URI: pass a URI to `kvdb::connect`",
             ));
         }
         return Err(invalid(

@@ -114,7 +114,7 @@ impl Engine {
         self.core.until_closed().await;
     }
 
-    /// Returns the permits that pace the calls that queue for this lock again after an outage.
+    /// Returns the semaphore that limits concurrent probes of this lock after an outage.
     pub(crate) fn lock_probes(&self, name: &str) -> Arc<tokio::sync::Semaphore> {
         self.locks.probes.permits(name)
     }

@@ -107,7 +107,7 @@ fn a_disk_without_locks_is_refused_unless_the_file_is_not_shared() {
             assert!(!has_socket(&mac.kvdb.path("")));
         }
     }
-    // This error can mean that the locks have only failed for now, so another process may hold one.
+    // `ENOLCK` can be temporary, so another process may still hold a lock.
     let error = error_of(&put("redb:store.redb?shared=false", Errno::NOLCK));
     assert_eq!(fs::read(mac.kvdb.path("store.redb")).unwrap(), b"", "{error}");
     let unshared = put("redb:store.redb?shared=false", Errno::NOSYS);

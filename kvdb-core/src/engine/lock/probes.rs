@@ -13,8 +13,8 @@ use crate::types::Mutex;
 /// How many of a handle's calls may probe one lock at once.
 const CONCURRENT_PROBES: usize = 4;
 
-/// The permits to probe each lock. Tokio also assigns permits to futures that are no longer polled, so each lock has its
-/// own, and such a future can't delay another lock.
+/// One semaphore per lock. Tokio assigns permits even to futures that are no longer polled, so with a shared semaphore,
+/// such a future could delay other locks.
 #[derive(Default)]
 pub(crate) struct Probes(Mutex<HashMap<String, Weak<Semaphore>>>);
 

@@ -57,9 +57,9 @@ impl<'a, K: Kvdb + ?Sized> Lock<'a, K> {
     /// during an outage, the error is [transient](Error::is_transient). On a [`Kvdb`] that is not a
     /// [`Handle`](crate::Handle), this requires an explicit `wait` ([contract 8.3](crate::contract#8.3)).
     ///
-    /// A lock that you already hold can be lost during such an outage, and this call still succeeds. To hold two locks
-    /// safely, nest [`run`](Self::run) calls, fence your writes with both locks, or check [`LockGuard::is_held`] on the
-    /// first lock after you have acquired the second.
+    /// If you already hold another lock, you can lose it during such an outage even though this call succeeds. To guard
+    /// against this, nest [`run`](Self::run) calls, fence your writes with both locks, or check [`LockGuard::is_held`]
+    /// on the first lock after you have acquired the second.
     pub fn wait(mut self, wait: Duration) -> Self {
         self.options.wait = Some(wait);
         self
