@@ -39,7 +39,7 @@ impl Member {
     }
 }
 
-/// Whether a metric without labels is 1 now.
+/// Whether the samples of a metric add up to 1 now.
 fn is_one(member: &Member, name: &str) -> bool {
     member.metrics_within(PROBE).is_ok_and(|text| metrics::sum(&text, name, &[]) == Some(1.0))
 }
@@ -50,6 +50,12 @@ pub(super) fn serves(member: &Member) -> bool {
     let healthy = health.status == 200 && health.text().contains("\"health\":\"true\"");
     let learns = || is_one(member, "etcd_server_is_learner") && is_one(member, "etcd_server_has_leader");
     (healthy || learns()) && member.owns_its_ports()
+}
+
+/// Returns whether the member knows the cluster's version, which the leader may decide up to 4 s after the cluster
+/// becomes healthy. Until then, a member that tries to join exits with "incompatible with current running cluster".
+pub(super) fn knows_cluster_version(member: &Member) -> bool {
+    is_one(member, "etcd_cluster_version")
 }
 
 /// Whether it reports that it leads.

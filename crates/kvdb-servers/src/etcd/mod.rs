@@ -11,6 +11,7 @@ pub use setup::EtcdSetup;
 pub use spare::EtcdSpare;
 
 use crate::cluster::Cluster;
+use crate::wait::{self, READY};
 use crate::{binary, retry};
 use std::io;
 use std::ops::Deref;
@@ -37,7 +38,7 @@ impl Deref for Etcd {
 }
 
 impl Etcd {
-    /// Starts a cluster and waits until every member is ready.
+    /// Starts a cluster and waits until every member is ready and knows the cluster's version.
     ///
     /// # Errors
     /// Fails if the binaries are missing (the error explains how to get them), or a member isn't ready within two
@@ -64,6 +65,8 @@ impl Etcd {
             etcd.launch(spare, &all.join(","), &format!("--initial-cluster-token={token}"))?;
         }
         etcd.ready()?;
+        wait::until(READY, || Ok(etcd.members().iter().all(|one| member::knows_cluster_version(one)).then_some(())))?
+            .ok_or_else(|| wait::timed_out("etcd has not decided its cluster version"))?;
         if etcd.setup.auth {
             etcd.enable_auth()?;
         }
