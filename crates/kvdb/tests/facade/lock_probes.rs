@@ -13,7 +13,8 @@ use kvdb::prelude::*;
 use kvdb::recipes::LockInspector;
 use kvdb::sim::{Profile, Sim};
 use kvdb::wrapper::{Before, Call, End, Interceptor, Placement};
-use tokio::task::JoinHandle;
+use tokio::runtime;
+use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -53,6 +54,49 @@ impl Interceptor for Probes {
     fn after(&self, _: Self::Note, _: &Call<'_>, _: &End<'_>) {}
 }
 
+/// Delays the first four probes of `job` forever, so that they occupy all of that lock's permits.
+#[derive(Debug, Default)]
+struct StuckProbes {
+    /// How many probes of `job` have started.
+    started: AtomicUsize,
+}
+
+impl Interceptor for StuckProbes {
+    type Note = ();
+
+    fn name(&self) -> &'static str {
+        "stuck-probes"
+    }
+
+    fn placement(&self) -> Placement {
+        Placement::Observe
+    }
+
+    fn before<'a>(&'a self, call: &Call<'_>) -> Before<'a, ()> {
+        let is_probe = call.operation == Operation::LockHolder && call.key == "job";
+        if is_probe && self.started.fetch_add(1, Ordering::Relaxed) < CONCURRENT_PROBES {
+            return Before::Wait(Box::pin(std::future::pending()));
+        }
+        Before::Go(())
+    }
+
+    fn after(&self, (): (), _: &Call<'_>, _: &End<'_>) {}
+}
+
+/// The calls whose probes are stuck.
+struct Occupants {
+    probes: Arc<StuckProbes>,
+    calls: JoinSet<Result<()>>,
+}
+
+impl Occupants {
+    /// Checks that no other call has had a turn, as it would if one of these calls had freed a permit.
+    async fn assert_only_they_probed(&self) {
+        sleep(SECOND).await;
+        assert_eq!(self.probes.started.load(Ordering::Relaxed), CONCURRENT_PROBES);
+    }
+}
+
 /// The locks `job` and `other`, which another client holds until the waiters' outage is over.
 struct Contended {
     sim: Sim,
@@ -77,6 +121,18 @@ impl Contended {
 
     fn spawn(&self, name: &'static str) -> JoinHandle<Result<()>> {
         tokio::spawn(self.call(name))
+    }
+
+    /// Starts the calls that will occupy the permits of `job` in an outage. Their short TTL makes them probe first.
+    fn occupy_permits(&self) -> Occupants {
+        let probes = Arc::new(StuckProbes::default());
+        self.kv.wrap(probes.clone()).unwrap();
+        let mut calls = JoinSet::new();
+        for _ in 0..CONCURRENT_PROBES {
+            let kv = self.kv.clone();
+            calls.spawn(async move { kv.lock("job").ttl(4 * SECOND).wait(2 * WAIT).await?.release().await });
+        }
+        Occupants { probes, calls }
     }
 
     /// Cuts the waiters off and frees both locks. Returns `stalled` calls for `job` that were last polled in that outage.
@@ -119,20 +175,24 @@ async fn four_calls_probe_at_once_and_every_call_gets_the_lock() {
 #[tokio::test(start_paused = true)]
 async fn a_call_that_waits_for_its_turn_ends_with_its_wait() {
     let mut locks = Contended::new(Profile::ZooKeeper).await;
+    let occupants = locks.occupy_permits();
     let started = Instant::now();
     let call = locks.spawn("job");
-    let _stalled = locks.outage(CONCURRENT_PROBES).await;
+    let _none_stalled = locks.outage(0).await;
     let error = call.await.unwrap().unwrap_err();
     assert!(error.is_transient() && error.key() == Some("job"), "{error}");
     assert_eq!(started.elapsed().as_secs(), WAIT.as_secs());
+    occupants.assert_only_they_probed().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_call_that_waits_for_its_turn_ends_when_the_handle_is_closed() {
     let mut locks = Contended::new(Profile::ZooKeeper).await;
+    let occupants = locks.occupy_permits();
     let call = locks.spawn("job");
-    let _stalled = locks.outage(CONCURRENT_PROBES).await;
+    let _none_stalled = locks.outage(0).await;
     sleep(OUTAGE).await;
+    occupants.assert_only_they_probed().await;
     assert!(!call.is_finished());
     locks.kv.close().await.unwrap();
     assert_eq!(timeout(SECOND, call).await.unwrap().unwrap().unwrap_err(), ErrorKind::Closed);
@@ -141,24 +201,54 @@ async fn a_call_that_waits_for_its_turn_ends_when_the_handle_is_closed() {
 #[tokio::test(start_paused = true)]
 async fn a_dropped_call_gives_up_its_turn_and_leaves_no_waiter() {
     let mut locks = Contended::new(Profile::ZooKeeper).await;
+    let mut occupants = locks.occupy_permits();
     let dropped: Vec<_> = (0..CONCURRENT_PROBES).map(|_| locks.spawn("job")).collect();
     let call = locks.spawn("job");
-    let stalled = locks.outage(2 * CONCURRENT_PROBES).await;
+    let _none_stalled = locks.outage(0).await;
     sleep(OUTAGE).await;
     for call in dropped {
         call.abort();
         assert!(call.await.unwrap_err().is_cancelled());
     }
+    occupants.assert_only_they_probed().await;
     assert!(!call.is_finished());
-    drop(stalled);
+    occupants.calls.shutdown().await;
     timeout(5 * SECOND, call).await.unwrap().unwrap().unwrap();
     assert!(LockInspector::new(&locks.kv).list().await.unwrap().is_empty());
 }
 
 #[tokio::test(start_paused = true)]
-async fn calls_that_are_no_longer_polled_do_not_delay_another_lock() {
+async fn a_dropped_call_leaves_no_task_behind() {
+    let alive_tasks = || runtime::Handle::current().metrics().num_alive_tasks();
     let mut locks = Contended::new(Profile::ZooKeeper).await;
+    locks.kv.wrap(Arc::new(StuckProbes::default())).unwrap();
+    let before = alive_tasks();
+    // Four calls are probing, and the others are waiting for a permit.
+    let calls = locks.outage(10 * CONCURRENT_PROBES).await;
+    drop(calls);
+    sleep(OUTAGE).await;
+    assert!(alive_tasks() <= before, "{} tasks, against {before} before the calls", alive_tasks());
+}
+
+#[tokio::test(start_paused = true)]
+async fn stuck_probes_do_not_delay_another_lock() {
+    let mut locks = Contended::new(Profile::ZooKeeper).await;
+    let occupants = locks.occupy_permits();
     let call = locks.spawn("other");
-    let _stalled = locks.outage(CONCURRENT_PROBES).await;
+    let _none_stalled = locks.outage(0).await;
     timeout(5 * SECOND, call).await.unwrap().unwrap().unwrap();
+    occupants.assert_only_they_probed().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn calls_that_are_no_longer_polled_delay_neither_their_own_lock_nor_another() {
+    for profile in [Profile::Etcd, Profile::Consul, Profile::ZooKeeper, Profile::Postgres, Profile::Redis] {
+        let mut locks = Contended::new(profile).await;
+        let calls = [locks.spawn("job"), locks.spawn("other")];
+        let _stalled = locks.outage(16 * CONCURRENT_PROBES).await;
+        let ended = timeout(5 * SECOND, join_all(calls)).await;
+        for call in ended.unwrap_or_else(|_| unreachable!("a call is delayed on {profile:?}")) {
+            call.unwrap().unwrap();
+        }
+    }
 }
