@@ -13,6 +13,7 @@ mod foreign_znodes;
 mod gateways_and_passwords;
 mod lease_ids;
 mod leases;
+mod lock_queues;
 mod old_servers;
 mod options;
 mod plain_layout;
