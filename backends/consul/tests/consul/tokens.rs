@@ -1,4 +1,4 @@
-//! Tests that a token file is reloaded after the agent rejects the token, and that invalid token settings are rejected.
+//! Tests that a token file is reloaded after the agent rejects the token, and which token settings are valid.
 
 use super::*;
 use kvdb_core::Options;
@@ -57,4 +57,20 @@ async fn an_empty_or_missing_token_file_and_two_tokens_are_refused() {
         let error = (kvdb_consul::FACTORY.connect)(server().endpoints(), options).await.map(drop).unwrap_err();
         assert!(*error.kind() == ErrorKind::InvalidConfig && error.to_string().contains(text), "{error}");
     }
+}
+
+/// A master token can be any text. The agent rejects a token that it doesn't know, even if it allows anonymous requests.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: consul; run: gate"]
+async fn a_token_can_have_letters_outside_ascii_but_no_line_break() {
+    let acl = serde_json::json!({"acl": {"enabled": true, "default_policy": "allow", "tokens": {"master": "clé-鍵"}}});
+    let own = Consul::start(ConsulSetup::default().config(acl)).unwrap();
+    let connect = |token| (kvdb_consul::FACTORY.connect)(own.endpoints(), Options::new().set("acl_token", token));
+    let key = Key::from("k");
+    let store = connect("clé-鍵").await.unwrap();
+    until("the master token exists", async || store.get(&key, &Read::default()).await.is_ok()).await;
+    written(&*store, vec![], put(&key, "1")).await;
+    let stranger = connect("clè-鍵").await.unwrap();
+    assert_eq!(kind(stranger.get(&key, &Read::default())).await, ErrorKind::Unauthenticated);
+    assert_eq!(kind(connect("clé\r\nX-Other: 1")).await, ErrorKind::InvalidConfig);
 }
