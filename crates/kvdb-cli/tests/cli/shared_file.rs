@@ -155,6 +155,18 @@ fn a_key_is_read_on_a_disk_without_a_free_byte() {
 }
 
 #[test]
+#[ignore = "needs: unshare; run: gate"]
+fn a_key_is_written_on_a_file_system_that_reports_a_size_of_zero() {
+    let kvdb = Kvdb::new();
+    let script = r#"mount -t ramfs none . && cd "$PWD" &&
+        "$0" --store redb:app.redb put a 1 >/dev/null && "$0" --store redb:app.redb get a"#;
+    let mut shell = Command::new("unshare");
+    shell.args(["--map-root-user", "--mount", "sh", "-c", script]).arg(binary());
+    let output = shell.current_dir(kvdb.path("")).output().unwrap();
+    assert_eq!(output.stdout, b"1", "{output:?}");
+}
+
+#[test]
 fn lock_waits_for_a_file_that_another_process_has_open() {
     let kvdb = Kvdb::new();
     let mut first = kvdb.start(&[&UNSHARED[..], &HOLD].concat());
