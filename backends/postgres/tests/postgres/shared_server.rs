@@ -243,3 +243,17 @@ async fn a_client_with_the_default_keeps_the_history_that_another_has_asked_for(
         assert_eq!(run("SELECT last_value FROM @.compacted"), oldest);
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: postgres; run: gate"]
+async fn a_lock_is_granted_in_a_database_without_standard_conforming_strings() {
+    let own = Postgres::start(PostgresSetup::default()).unwrap();
+    own.psql(0, "postgres", "ALTER DATABASE postgres SET standard_conforming_strings = off").unwrap();
+    let store = Arc::new(open(&own, &owner()).await);
+    let kv = kvdb_test_helpers::open_handle("postgres", store, "app", &Options::new()).unwrap();
+    let lock = kv.lock("job").await.unwrap();
+    assert!(kv.lock_holder("job").await.unwrap().is_some());
+    kv.put(r"a\b", r"c\'d").fenced_by(&lock.fence()).await.unwrap();
+    lock.release().await.unwrap();
+    assert_eq!(kv.get(r"a\b").await.unwrap().unwrap().value, r"c\'d");
+}
