@@ -39,6 +39,10 @@ impl Visit for Fields {
         self.0.insert(field.name().to_owned(), value.into());
     }
 
+    fn record_bool(&mut self, field: &Field, value: bool) {
+        self.0.insert(field.name().to_owned(), value.into());
+    }
+
     fn record_u64(&mut self, field: &Field, value: u64) {
         self.0.insert(field.name().to_owned(), value.into());
     }
@@ -163,6 +167,34 @@ pub(super) async fn lines(on: On) -> Proof {
     ensure!(written[3]["revision"].is_null(), "a failed call has no revision: {:?}", written[3]);
     ensure!(written.iter().all(|line| line["time"].as_f64() > Some(1.0e9)), "a line without its time");
     ensure!(delivered.iter().all(|line| line["level"] == "INFO"), "a line of another level: {delivered:?}");
+    Ok(())
+}
+
+pub(super) async fn transactions(on: On) -> Proof {
+    let kept = Kept::default();
+    let _reading = subscribe(&kept);
+    let directory = tempfile::tempdir()?;
+    let path = directory.path().join("calls.log");
+    let kv = on.open().await?;
+    kv.add_wrapper("log", &Options::new().set("log_path", path.display()))?;
+    let rejected = kv.tx();
+    rejected.get("a").await?;
+    rejected.put("a", "rejected")?;
+    let accepted = kv.tx();
+    accepted.put("a", "accepted")?;
+    accepted.commit().await?;
+    ensure!(rejected.commit().await.is_err(), "a conflicting transaction was committed");
+    ensure!(kv.txn().then(put("_kvdb/reserved", "1")).await.is_err(), "a reserved key was written");
+
+    let delivered = kept.lines.lock().unwrap().clone();
+    for lines in [delivered, read(&path)?] {
+        let (transactions, others): (Vec<_>, Vec<_>) = lines.iter().partition(|line| line["verb"] == "txn");
+        let outcomes: Vec<_> = transactions.iter().map(|line| line["outcome"].as_str()).collect();
+        let succeeded: Vec<_> = transactions.iter().map(|line| line.get("succeeded").cloned()).collect();
+        ensure_eq!(outcomes, [Some("ok"), Some("ok"), Some("error")], "{lines:?}");
+        ensure_eq!(succeeded, [Some(Value::Bool(true)), Some(Value::Bool(false)), None], "{lines:?}");
+        ensure!(!others.is_empty() && others.iter().all(|line| !line.contains_key("succeeded")), "{lines:?}");
+    }
     Ok(())
 }
 

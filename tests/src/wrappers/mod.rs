@@ -29,6 +29,7 @@ const ON_EVERY_STORE: &[(&str, Run)] = &[
 const FOR_EACH_KIND: &[(&str, Run)] = &[
     ("12.1 held locks and open watches continue under no-quorum", |on| Box::pin(table::held_and_open(on))),
     ("12.1 new watches wait until no-quorum is gone", |on| Box::pin(table::watches_wait(on))),
+    ("12.3 log: a transaction's line says whether its conditions held", |on| Box::pin(log::transactions(on))),
     ("12.3 log: no value and no secret in any line", |on| Box::pin(log::canary(on))),
     ("12.3 log: the file is the owner's alone and appended to", |on| Box::pin(log::file(on))),
     // It writes to `/dev/full`.
