@@ -6,6 +6,7 @@ pub mod calls;
 pub mod checks;
 pub mod consistency;
 mod handles;
+pub mod manual;
 pub mod restores;
 pub mod silence;
 mod wait;

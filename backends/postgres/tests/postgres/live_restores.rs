@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use kvdb_core::recipes::{Condition, Queue, RunningJob, wait_for};
 use kvdb_core::{ErrorKind, Handle, Kvdb as _, KvdbExt, Options};
-use kvdb_test_helpers::restores;
+use kvdb_test_helpers::{manual, restores};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
@@ -259,7 +259,7 @@ impl Shop {
 async fn the_manual_replaces_the_rows_only_with_a_dump_that_has_keys() {
     let shop = Shop::without_tables().await;
     let steps = first_block("Restoring only the rows");
-    let only_psql = steps.split_once("&&").unwrap().1;
+    let only_psql = steps.split_once("backup.dump &&").unwrap().1;
     let from_plain = format!("{} &&{only_psql}", inline_code("grep "));
     let truncate = "pg_restore --data-only --file=good.sql good.dump; sed '/setval/,$d' good.sql >rows.sql";
     for level in [4, 3] {
@@ -287,6 +287,20 @@ async fn the_manual_replaces_the_schema_only_with_a_dump_that_has_keys() {
     shop.run("pg_restore --section=pre-data --section=data --dbname=shop good.dump").await;
     shop.assert_restores(steps).await;
     assert_eq!(shop.connect().await.count("").await.unwrap(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: postgres; run: gate"]
+async fn the_manual_leaves_the_default_database_alone_if_a_variable_is_unset() {
+    let shop = Shop::without_tables().await;
+    shop.create_store_and_dumps(4).await;
+    for heading in ["Restoring only the store", "Restoring only the rows"] {
+        let scripts = manual::without_each_variable(first_block(heading));
+        assert!(!scripts.is_empty(), "{heading}");
+        for script in scripts {
+            shop.assert_harmless(&["cp good.dump backup.dump"], &format!("PGDATABASE=shop\n{script}")).await;
+        }
+    }
 }
 
 /// The checks accept a dump with any keys, such as that of another app.

@@ -5,6 +5,7 @@ use kvdb_core::recipes::Queue;
 use kvdb_core::{
     Comparison, ErrorKind, Handle, KvdbExt, NativeCompare, NativeOp, NativeSubject, NativeTxn, Options, WatchSpec,
 };
+use kvdb_test_helpers::manual::without_each_variable;
 use kvdb_test_helpers::{until_blocking, warnings};
 
 use super::live_restores::assert_refused;
@@ -336,12 +337,14 @@ async fn a_role_that_cannot_look_for_subscriptions_watches_behind_a_pooler() {
     }
 }
 
+const DATABASES: &str = "OLD=blue NEW=green";
+
 /// Returns the shell blocks of the page's section on moving a store.
 fn steps_of_the_manual() -> Vec<String> {
     let page = include_str!("../../../../docs/postgres_restores.md");
     let section = page.split("## Moving by logical replication").nth(1).unwrap().split("\n#").next().unwrap();
     let blocks = section.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next());
-    blocks.map(|block| format!("OLD=blue NEW=green\n{block}")).collect()
+    blocks.map(|block| format!("{DATABASES}\n{block}")).collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -367,7 +370,7 @@ async fn the_manuals_move_keeps_leases_and_the_limits_of_the_history() {
     assert_refused(&moving.server, check, "NOT caught up");
     moving.green("ALTER SUBSCRIPTION move ENABLE");
     until_blocking("the subscriber has caught up", || run(check).is_ok());
-    assert_refused(&moving.server, &check.replace("OLD=blue NEW=green", "OLD=green NEW=blue"), "NOT caught up");
+    assert_refused(&moving.server, &check.replace(DATABASES, "OLD=green NEW=blue"), "NOT caught up");
     run(&format!("printf '%s\\n' '\\timing' >psqlrc; export PSQLRC=psqlrc\n{check}")).unwrap();
     assert_eq!(run(finish).unwrap().lines().last(), Some("moved"));
 
@@ -404,4 +407,26 @@ async fn the_manuals_move_can_be_repeated() {
     let copy = moving.copy().await;
     assert_eq!(names(&copy, &KeyRange::all()).await, ["session", "setting"]);
     moving.expires_after_an_hour(&copy, "session").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: postgres; run: gate"]
+async fn the_manuals_move_stops_and_changes_nothing_if_a_variable_is_unset() {
+    let moving = Move::new().await;
+    moving.source.close().await.unwrap();
+    let state = || {
+        let sql = format!("{UPKEEP}, (SELECT count(*) FROM pg_subscription)");
+        ["blue", "green"].map(|database| moving.server.psql(0, database, &sql).unwrap())
+    };
+    let before = state();
+    for (step, refusal) in steps_of_the_manual().iter().zip(["NOT caught up", "NOT moved: stop here"]) {
+        let scripts = without_each_variable(step.strip_prefix(DATABASES).unwrap());
+        assert_eq!(scripts.len(), 2, "{step}");
+        for script in scripts {
+            for default in ["blue", "green"] {
+                assert_refused(&moving.server, &format!("{DATABASES} PGDATABASE={default}\n{script}"), refusal);
+                assert_eq!(state(), before, "{script}");
+            }
+        }
+    }
 }
