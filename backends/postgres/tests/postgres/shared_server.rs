@@ -253,7 +253,7 @@ async fn a_lock_is_granted_in_a_database_without_standard_conforming_strings() {
     let kv = kvdb_test_helpers::open_handle("postgres", store, "app", &Options::new()).unwrap();
     let lock = kv.lock("job").await.unwrap();
     assert!(kv.lock_holder("job").await.unwrap().is_some());
-    kv.put(r"a\b", r"c\'d").fenced_by(&lock.fence()).await.unwrap();
+    kv.put(r"a\b", r"c\'d").fenced_by(lock.fence()).await.unwrap();
     lock.release().await.unwrap();
     assert_eq!(kv.get(r"a\b").await.unwrap().unwrap().value, r"c\'d");
 }
