@@ -1,8 +1,8 @@
 //! Tests how the calls that wait for one lock take turns to probe the store after an outage (contract 8.3).
 #![allow(clippy::unwrap_used)]
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
@@ -16,6 +16,8 @@ use kvdb::wrapper::{Before, Call, End, Interceptor, Placement};
 use tokio::runtime;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout};
+use tracing::Instrument;
+use tracing::instrument::WithSubscriber;
 
 const SECOND: Duration = Duration::from_secs(1);
 /// Longer than both a call's timeout and a lock's TTL.
@@ -251,4 +253,43 @@ async fn calls_that_are_no_longer_polled_delay_neither_their_own_lock_nor_anothe
             call.unwrap().unwrap();
         }
     }
+}
+
+/// Records the name of each probe's span.
+#[derive(Debug, Default)]
+struct Spans(Mutex<Vec<Option<&'static str>>>);
+
+impl Interceptor for Spans {
+    type Note = ();
+
+    fn name(&self) -> &'static str {
+        "spans"
+    }
+
+    fn placement(&self) -> Placement {
+        Placement::Observe
+    }
+
+    fn before<'a>(&'a self, call: &Call<'_>) -> Before<'a, ()> {
+        if call.operation == Operation::LockHolder {
+            self.0.lock().unwrap().push(tracing::Span::current().metadata().map(|span| span.name()));
+        }
+        Before::Go(())
+    }
+
+    fn after(&self, (): (), _: &Call<'_>, _: &End<'_>) {}
+}
+
+#[tokio::test(start_paused = true)]
+async fn probes_run_in_the_callers_span_even_if_its_subscriber_is_not_the_global_one() {
+    let mut locks = Contended::new(Profile::Etcd).await;
+    let spans = Arc::new(Spans::default());
+    locks.kv.wrap(spans.clone()).unwrap();
+    let call = locks.call("job");
+    let request = async { call.instrument(tracing::info_span!("request")).await };
+    let call = tokio::spawn(request.with_subscriber(tracing_subscriber::fmt().with_writer(std::io::sink).finish()));
+    let _none_stalled = locks.outage(0).await;
+    call.await.unwrap().unwrap();
+    let spans = spans.0.lock().unwrap();
+    assert!(!spans.is_empty() && spans.iter().all(|&span| span == Some("request")), "{spans:?}");
 }
