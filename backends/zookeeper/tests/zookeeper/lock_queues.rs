@@ -5,12 +5,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
 use futures_util::future::join_all;
-use kvdb_core::recipes::LockInspector;
 use kvdb_core::{Handle, KvdbExt, Options};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::task::JoinSet;
 
 use super::*;
 
@@ -85,19 +83,20 @@ async fn handle_at(endpoint: String, domain: &str) -> Handle {
     kvdb_test_helpers::open_handle("zookeeper", store, domain, &Options::new()).unwrap()
 }
 
-/// Queues `waiters` calls that each carry `value`, and reads their queue once on another handle.
+/// Reads a queue of `waiters` records that each carry `value`. They are copies of the holder's record, because real waiters
+/// would each read the queue, and flood the server.
 async fn read_queue(waiters: usize, value: &str) -> Traffic {
     let domain = prefix();
     let kv = handle_at(server().endpoints().remove(0), &domain).await;
     let _held = kv.lock("job").ttl(SOON).value(value.to_owned()).await.unwrap();
-    let mut calls = JoinSet::new();
-    for _ in 0..waiters {
-        let call = kv.clone();
-        let value = value.to_owned();
-        calls.spawn(async move { call.lock("job").ttl(SOON).value(value).wait(10 * SOON).await });
+    let store = open_at(&server().endpoints(), &patient()).await;
+    let (entries, _) = listed(&store, &KeyRange::prefix(domain.as_bytes())).await;
+    let holder = entries.iter().find(|entry| entry.lease.is_some()).unwrap();
+    for n in 0..waiters {
+        let key = Key::from(format!("{}{n}", holder.key));
+        let copy = Op::Put { key, value: holder.value.clone(), lease: None, previous: false };
+        drop(written(&store, vec![], copy).await);
     }
-    let inspector = LockInspector::new(&kv);
-    until("every call is queued", async || inspector.list().await.unwrap()[0].waiters.len() == waiters).await;
 
     let recorder = Recorder::start(u32::MAX).await;
     let reader = handle_at(recorder.address.clone(), &domain).await;
@@ -110,8 +109,9 @@ async fn read_queue(waiters: usize, value: &str) -> Traffic {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs: zookeeper; run: gate"]
 async fn a_queue_of_100_small_waiters_is_read_with_at_most_30_requests() {
-    let Traffic { requests, .. } = read_queue(100, "small").await;
-    assert!((1..=30).contains(&requests.len()), "{} requests", requests.len());
+    let Traffic { requests, replies } = read_queue(100, &"v".repeat(500)).await;
+    assert!(replies.iter().sum::<usize>() > 100 * 500, "the queue was not read: {replies:?}");
+    assert!(requests.len() <= 30, "{} requests", requests.len());
 }
 
 #[tokio::test(flavor = "multi_thread")]
