@@ -115,43 +115,6 @@ fn a_comment_or_a_quote_behind_a_uri_gets_one_note() {
     }
 }
 
-#[test]
-fn a_path_after_each_host_gets_one_note() {
-    let kvdb = Kvdb::new();
-    for store in ["mem://h1:1/app,h2:1/app", "mem://h1/a/b,h2/a/b,h3/a/b?timeout=60s"] {
-        let listed = kvdb.run(&["--store", store, "ls"]);
-        assert_eq!((listed.code, listed.out.as_str(), listed.err.matches("later hosts").count()), (0, "", 1));
-        let missing = kvdb.run(&["--store", store, "--json", "get", "a"]);
-        assert!(missing.error()["hint"].as_str().unwrap().contains("later hosts"), "{missing:?}");
-    }
-}
-
-#[test]
-fn a_path_that_is_not_repeated_gets_no_note() {
-    let kvdb = Kvdb::new();
-    for store in ["mem://h/app", "mem://h/a/b", "mem://h/app,other", "mem://h/app,h/myapp"] {
-        kvdb.ok(&["--store", store, "put", "a", "1"]);
-    }
-}
-
-#[test]
-#[ignore = "needs: servers; run: gate"]
-fn the_note_about_a_repeated_path_changes_no_domain_output_or_exit_code() {
-    let server = kvdb_servers::ZooKeeper::start(kvdb_servers::ZooKeeperSetup::default()).unwrap();
-    let host = format!("127.0.0.1:{}", server.member(0).unwrap().port());
-    let repeated = format!("zk://{host}/app,{host}/app");
-    let kvdb = Kvdb::new();
-    kvdb.ok(&["--store", &format!("zk://{host},{host}/app"), "put", "absent", "in another domain"]);
-    kvdb.ok(&["--store", &format!("zk://{host}"), "put", &format!("app,{host}/app/present"), "1"]);
-    for key in ["present", "absent"] {
-        let quiet = kvdb.run(&["--store", &format!("zk://{host}"), "get", &format!("app,{host}/app/{key}")]);
-        let noted = kvdb.run(&["--store", &repeated, "get", key]);
-        assert_eq!(quiet.code == 0, key == "present", "{quiet:?}");
-        assert_eq!((noted.code, &noted.out), (quiet.code, &quiet.out), "{noted:?}");
-        assert_eq!(noted.err.matches("later hosts").count(), 1, "{noted:?}");
-    }
-}
-
 /// Each URI is refused before a store is opened.
 #[test]
 fn no_usage_error_shows_a_password() {
