@@ -19,7 +19,7 @@ pub fn packages(stores: &Stores, tested: &[String], are_named: bool, is_linux: b
         excluded.extend(stores.on_servers().filter(|store| !is_tested(store)));
     }
     if are_named {
-        excluded.extend(["bench", "frozen-*"]);
+        excluded.push("bench");
     }
     let mut arguments = vec!["--workspace".to_owned()];
     arguments.extend(excluded.iter().flat_map(|name| ["--exclude".to_owned(), format!("kvdb-{name}")]));
