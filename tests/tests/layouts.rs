@@ -260,7 +260,7 @@ async fn until_leaving(shard: Shard) -> Result<()> {
 async fn write_shards() -> Result<Vec<Row>> {
     let store = Store::new();
     let set = Shards::new(&store.kv, "ingest", 1).id("owner").address("one:80");
-    Ok(store.rows_during(set.run(until_leaving), 2).await)
+    Ok(store.rows_during(set.run_until(std::future::pending::<()>(), until_leaving), 2).await)
 }
 
 /// A member that joins an established one records `peers`.
@@ -271,7 +271,12 @@ async fn write_second_member() -> Result<Vec<Row>> {
         row.value = row.value.replace(&since, "1000000000000");
     }
     let store = Store::load(&rows).await?;
-    Ok(store.rows_during(Shards::new(&store.kv, "ingest", 1).id("second").run(until_leaving), 3).await)
+    Ok(store
+        .rows_during(
+            Shards::new(&store.kv, "ingest", 1).id("second").run_until(std::future::pending::<()>(), until_leaving),
+            3,
+        )
+        .await)
 }
 
 async fn mirror_source() -> Result<Handle> {
@@ -577,11 +582,13 @@ async fn a_released_member_keeps_its_shard_until_its_lease_ends() -> Result<()> 
     let owner = set.owners().await?.remove(0).unwrap();
     assert_eq!([owner.id, owner.address], ["owner", "one:80"]);
     assert_eq!(
-        soon(Shards::new(&store.kv, "ingest", 2).run(until_leaving)).await.unwrap_err(),
+        soon(Shards::new(&store.kv, "ingest", 2).run_until(std::future::pending::<()>(), until_leaving))
+            .await
+            .unwrap_err(),
         ErrorKind::InvalidArgument
     );
 
-    let mut standby = std::pin::pin!(set.run(until_leaving));
+    let mut standby = std::pin::pin!(set.run_until(std::future::pending::<()>(), until_leaving));
     store.rows_during(&mut standby, 3).await;
     assert_eq!(set.owners().await?.remove(0).unwrap().id, "owner");
     store.expire_first().await?;

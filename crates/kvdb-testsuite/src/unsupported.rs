@@ -35,7 +35,7 @@ pub const CALLS: &[&str] = &[
     "create",
     "update",
     "compare_and_set",
-    "test_and_set",
+    "if_value",
     "delete",
     "compare_and_delete",
     "delete_tree",
@@ -136,7 +136,7 @@ async fn made(kv: &Handle, name: &str) -> Result<()> {
             let pair = kv.put(name, "2").await?;
             drop(kv.compare_and_set(&pair, KvFlags::MODIFIED_INDEX, None).await?);
         }
-        "test_and_set" => drop(kv.test_and_set(name, "1", "2").await?),
+        "if_value" => drop(kv.put(name, "2").if_value("1").await?),
         "delete" => drop(kv.delete(name).await?),
         "compare_and_delete" => {
             let pair = kv.put(name, "2").await?;

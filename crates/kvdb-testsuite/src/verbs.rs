@@ -14,7 +14,7 @@ pub(crate) const KEY_VERBS: &[&str] = &[
     "update",
     "compare_and_set",
     "compare_and_delete",
-    "test_and_set",
+    "if_value",
     "delete",
     "watch_key",
     "txn put",
@@ -29,7 +29,6 @@ pub(crate) const KEY_VERBS: &[&str] = &[
 /// The verbs that take a prefix.
 pub(crate) const PREFIX_VERBS: &[&str] = &[
     "list",
-    "enumerate",
     "names",
     "pages",
     "count",
@@ -57,7 +56,7 @@ pub(crate) async fn with_key(kv: &Handle, verb: &str, key: &str, value: Bytes) -
             drop(kv.compare_and_set(&KvPair::new(key, value), KvFlags::PREV_EXISTS, None).await?);
         }
         "compare_and_delete" => drop(kv.compare_and_delete(&KvPair::new(key, value), KvFlags::empty()).await?),
-        "test_and_set" => drop(kv.test_and_set(key, value.clone(), value).await?),
+        "if_value" => drop(kv.put(key, value.clone()).if_value(value).await?),
         "delete" => drop(kv.delete(key).await?),
         "watch_key" => drop(kv.watch_key(key).await?),
         "txn put" => drop(kv.txn().then(put(key, value)).await?),
@@ -80,7 +79,6 @@ pub(crate) async fn with_key(kv: &Handle, verb: &str, key: &str, value: Bytes) -
 pub(crate) async fn with_prefix(kv: &Handle, verb: &str, prefix: &str) -> Result<()> {
     match verb {
         "list" => drop(kv.list(prefix).await?),
-        "enumerate" => drop(kv.enumerate(prefix).await?),
         "names" => drop(kv.list(prefix).names().await?),
         "pages" => drop(kv.list(prefix).pages().await?.collect().await?),
         "count" => drop(kv.count(prefix).await?),

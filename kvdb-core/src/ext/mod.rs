@@ -281,17 +281,9 @@ pub trait KvdbExt: Kvdb {
     /// Even without a revision, a list of several pages can fail with `Compacted` if the store is compacted before the
     /// last page is read, for example on etcd. In that case, list the prefix again. See also the
     /// [errors common to all calls](crate::Kvdb).
-    #[doc(alias = "scan")]
+    #[doc(alias("scan", "enumerate"))]
     fn list<'a>(&'a self, prefix: &'a str) -> List<'a, Self> {
         List::new(self, Target::Tree(prefix))
-    }
-
-    /// Lists all pairs under a prefix. This is portworx/kvdb's name for [`KvdbExt::list`].
-    ///
-    /// # Errors
-    /// Fails for the same reasons as [`KvdbExt::list`].
-    fn enumerate<'a>(&'a self, prefix: &'a str) -> List<'a, Self> {
-        self.list(prefix)
     }
 
     /// Lists all pairs whose keys start with `text`, sorted by key.
@@ -360,38 +352,6 @@ pub trait KvdbExt: Kvdb {
         Keys::new(self, prefix)
     }
 
-    /// Sets a key to `new` if its current value is `old`, and returns whether the key was written.
-    ///
-    /// Prefer `put` with [`if_value`](Put::if_value).
-    ///
-    /// ```
-    /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
-    /// # use kvdb::prelude::*; let kv = kvdb::connect("mem:").await?;
-    /// kv.put("state", "idle").await?;
-    /// assert!(kv.test_and_set("state", "idle", "busy").await?);
-    /// assert!(!kv.test_and_set("state", "idle", "busy").await?);
-    /// # Ok(()) }
-    /// ```
-    ///
-    /// # Errors
-    /// Can fail with the [errors common to all calls](crate::Kvdb). If the key is missing or has a different value, the
-    /// result is `Ok(false)` rather than an error.
-    fn test_and_set(
-        &self,
-        key: &str,
-        old: impl IntoValue + Send,
-        new: impl IntoValue + Send,
-    ) -> impl Future<Output = Result<bool>> + Send {
-        let set = (old.into_value(), new.into_value());
-        async move {
-            match self.put(key, set.1).if_value(set.0).await {
-                Ok(_) => Ok(true),
-                Err(error) if matches!(error.kind(), ErrorKind::ValueMismatch | ErrorKind::NotFound) => Ok(false),
-                Err(error) => Err(error),
-            }
-        }
-    }
-
     /// Starts an etcd-style if/then/else transaction on any keys.
     ///
     /// Build its conditions and operations with the [`txn`](crate::txn) module. Prefer [`KvdbExt::run_transaction`]
@@ -427,20 +387,6 @@ pub trait KvdbExt: Kvdb {
     /// Prefer [`KvdbExt::run_transaction`] unless your code must not run twice.
     fn tx(&self) -> Tx<'_, Self> {
         Tx::new(self)
-    }
-
-    /// Runs a transaction like [`KvdbExt::run_transaction`], but requires the closure to return `kvdb::Result`.
-    ///
-    /// # Errors
-    /// Fails for the same reasons as [`KvdbExt::run_transaction`].
-    #[deprecated(since = "0.1.3", note = "use `run_transaction`; its closure may need `Ok::<_, kvdb::Error>(..)`")]
-    fn transact<'a, T, F, R>(&'a self, closure: F) -> Transact<'a, Self, F>
-    where
-        T: Send + 'a,
-        F: Fn(Tx<'a, Self>) -> R + Send + Sync + 'a,
-        R: Future<Output = Result<T>> + Send + 'a,
-    {
-        Transact::new(self, closure)
     }
 
     /// Runs `closure` in a transaction and commits it.
@@ -748,18 +694,6 @@ pub trait KvdbExt: Kvdb {
     /// Fails for the same reasons as [`Kvdb::compact_opts`].
     fn compact<'a>(&'a self, before: impl Into<Revision>) -> impl Future<Output = Result<()>> + Send + 'a {
         self.compact_opts(before.into(), CallOptions::default())
-    }
-
-    /// Returns the names of the active wrappers, starting with the one closest to the store.
-    ///
-    /// ```
-    /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
-    /// # use kvdb::prelude::*; let kv = kvdb::connect("mem:").await?;
-    /// assert!(!kv.wrappers().contains(&"log"));
-    /// # Ok(()) }
-    /// ```
-    fn wrappers(&self) -> Vec<&'static str> {
-        self.info().wrappers
     }
 
     /// Backs up the whole store, including history and leases, to a new file.

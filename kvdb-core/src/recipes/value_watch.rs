@@ -113,42 +113,18 @@ impl Handle {
     where
         T: DeserializeOwned + Clone + Send + Sync + 'static,
     {
-        self.live_with_fallback(key, default.clone(), move || default.clone()).await
-    }
-
-    /// Like [`Handle::live_value`], but starts with `fallback` if the initial value cannot be decoded.
-    ///
-    /// # Errors
-    /// Returns one of the [common errors](crate::Kvdb#errors) if the initial read fails or the watch cannot be started.
-    #[deprecated(note = "an absent key gives `T::default()`, not the fallback; use `live_value_with_default`")]
-    pub async fn live_value_or<T>(&self, key: &str, fallback: T) -> Result<watch::Receiver<T>>
-    where
-        T: DeserializeOwned + Default + Send + Sync + 'static,
-    {
-        self.live_with_fallback(key, fallback, T::default).await
-    }
-
-    async fn live_with_fallback<T>(
-        &self,
-        key: &str,
-        fallback: T,
-        absent: impl Fn() -> T + Send + 'static,
-    ) -> Result<watch::Receiver<T>>
-    where
-        T: DeserializeOwned + Send + Sync + 'static,
-    {
         let mut values = self.values_now(key).await?;
         let mut unusable = None;
         let first = match values.next().await {
-            Ok(value) => value.unwrap_or_else(&absent),
+            Ok(value) => value.unwrap_or_else(|| default.clone()),
             Err(error) if error == ErrorKind::Serialization => {
                 tracing::warn!(event = "config_error", %error, key, "the value is not used");
                 unusable = self.engine().monitor().report("", Report::UnusableValue);
-                fallback
+                default.clone()
             }
             Err(error) => return Err(error),
         };
-        Ok(self.keep_up_to_date(key, values, first, unusable, absent))
+        Ok(self.keep_up_to_date(key, values, first, unusable, move || default.clone()))
     }
 
     /// Reads the key, then watches it. The read fails if the store is unreachable, whereas the watch alone would wait.

@@ -218,8 +218,6 @@ pub struct LockOptions {
     /// Whether to wait outside the queue if a periodic job holds the lock alone. The call then returns `LockTimeout` once
     /// that holder has left. In every other case, and on stores without `NATIVE_TXN`, the call queues as usual.
     pub(crate) stands_by: bool,
-    /// The call sets this flag if the waiter directly ahead of it runs kvdb 0.1.3 or earlier.
-    pub(crate) behind_older_release: Signal,
     /// The call sets this flag if it had joined the queue, and left because of a transient error or because its lease
     /// ran out for lack of a renewal.
     pub(crate) interrupted: Signal,

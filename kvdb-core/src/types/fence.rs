@@ -93,7 +93,7 @@ fn not_a_fence() -> Error {
 
 /// Formats the fence as a string that another process can parse and use on the same store.
 ///
-/// Combined fences are formatted as a JSON array of strings, which kvdb 0.1.4 and earlier reject.
+/// Combined fences are formatted as a JSON array of strings.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {

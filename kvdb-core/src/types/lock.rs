@@ -161,7 +161,7 @@ impl LockState {
     /// Returns what the lock is used for: `semaphore`, `shared`, `election`, `lock`, `worker` (a queue's idle workers)
     /// or `shard` (a lock that belongs to [`Shards`](crate::recipes::Shards)).
     ///
-    /// Older versions of kvdb and the `etcd` layout do not store the kind. In those cases, a lock is reported as
+    /// A record may lack the kind, as it always does in the `etcd` layout. In that case, a lock is reported as
     /// `election` if its holder has a value, and idle workers are reported as `lock`.
     #[must_use]
     pub fn kind(&self) -> &'static str {

@@ -244,7 +244,7 @@ impl Handle {
     /// # use kvdb::prelude::*; let kv = kvdb::connect("mem:").await?;
     /// kv.add_wrapper("log", &Options::new())?;
     /// kv.base().put("a", "1").await?; // is not logged
-    /// assert!(kv.base().wrappers().is_empty());
+    /// assert!(kv.base().info().wrappers.is_empty());
     /// # Ok(()) }
     /// ```
     #[must_use]

@@ -89,7 +89,7 @@ async fn recovers(kv: &Handle, network: &Network) -> Proof {
     eventually("the wrapper is down again", async || Ok(kv.get("k").timeout(LONG).await.is_ok())).await?;
     kv.put("k", "back").timeout(LONG).await?;
     ensure_eq!(kv.get("k").timeout(LONG).await?.map(|pair| pair.value), Some("back".into()));
-    ensure_eq!(kv.wrappers(), ["no-quorum"], "a wrapper that is down is still on");
+    ensure_eq!(kv.info().wrappers, ["no-quorum"], "a wrapper that is down is still on");
     Ok(())
 }
 

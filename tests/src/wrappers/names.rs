@@ -14,7 +14,7 @@ pub(super) async fn names(on: On) -> Proof {
     for name in ["log", "no-quorum", "Wrapper_Log", "Wrapper_NoQuorum"] {
         kv.remove_wrapper(name)?;
     }
-    ensure_eq!(kv.wrappers(), Vec::<&str>::new());
+    ensure_eq!(kv.info().wrappers, Vec::<&str>::new());
     // A second wrapper of the same kind, by any name.
     kv.add_wrapper("log", &none)?;
     for name in ["log", "Wrapper_Log"] {
@@ -23,7 +23,7 @@ pub(super) async fn names(on: On) -> Proof {
     }
     kv.add_wrapper("Wrapper_NoQuorum", &Options::new().set("auto", true))?;
     expect_kind(kv.add_wrapper("no-quorum", &none), &ErrorKind::InvalidArgument)?;
-    ensure_eq!(kv.wrappers(), ["no-quorum", "log"]);
+    ensure_eq!(kv.info().wrappers, ["no-quorum", "log"]);
     ensure!(kv.put("k", "1").await.is_ok(), "a wrapper that was refused is on");
     // The error for an unknown wrapper lists the known ones.
     for name in ["nosuch", "", "LOG", "no_quorum", "log\n"] {
@@ -38,9 +38,9 @@ pub(super) async fn names(on: On) -> Proof {
     // Removed by an alias, and again.
     kv.remove_wrapper("Wrapper_Log")?;
     kv.remove_wrapper("log")?;
-    ensure_eq!(kv.wrappers(), ["no-quorum"]);
+    ensure_eq!(kv.info().wrappers, ["no-quorum"]);
     kv.add_wrapper("log", &none)?;
-    ensure_eq!(kv.wrappers(), ["no-quorum", "log"]);
+    ensure_eq!(kv.info().wrappers, ["no-quorum", "log"]);
     Ok(())
 }
 
@@ -58,7 +58,7 @@ pub(super) async fn options(on: On) -> Proof {
     ] {
         let error = expect_kind(kv.add_wrapper(name, &Options::new().set(option, value)), &ErrorKind::InvalidConfig)?;
         ensure!(meant.is_none_or(|meant| error.to_string().contains(meant)), "{error} does not name {meant:?}");
-        ensure_eq!(kv.wrappers(), Vec::<&str>::new(), "after {name} with {option}={value}");
+        ensure_eq!(kv.info().wrappers, Vec::<&str>::new(), "after {name} with {option}={value}");
     }
     kv.put("k", "1").await?;
     Ok(())

@@ -179,7 +179,7 @@ pub(super) async fn every_clone(on: On) -> Proof {
         clones[round % 5].add_wrapper("no-quorum", &Options::new())?;
         for clone in &clones {
             expect_kind(clone.get("k").await, &ErrorKind::NoQuorum)?;
-            ensure_eq!(clone.wrappers(), ["no-quorum"]);
+            ensure_eq!(clone.info().wrappers, ["no-quorum"]);
         }
         // Other handles, and the handle below all wrappers, are not affected.
         apart.get("k").await?;
@@ -187,7 +187,7 @@ pub(super) async fn every_clone(on: On) -> Proof {
         clones[(round + 2) % 5].remove_wrapper("no-quorum")?;
         for clone in &clones {
             clone.get("k").await?;
-            ensure_eq!(clone.wrappers(), Vec::<&str>::new());
+            ensure_eq!(clone.info().wrappers, Vec::<&str>::new());
         }
     }
     Ok(())
@@ -205,7 +205,7 @@ pub(super) async fn log_outermost(on: On) -> Proof {
                 _ => kv.add_wrapper(name, &Options::new())?,
             }
         }
-        ensure_eq!(kv.wrappers(), ["extra", "no-quorum", "log"], "added as {order:?}");
+        ensure_eq!(kv.info().wrappers, ["extra", "no-quorum", "log"], "added as {order:?}");
         expect_kind(kv.get("k").await, &ErrorKind::NoQuorum)?;
         let text = std::fs::read_to_string(&path)?;
         ensure!(

@@ -213,7 +213,11 @@ impl Kvi {
     /// # Cancel safety
     /// If the future is dropped, the write is applied either completely or not at all.
     pub async fn tas(&self, key: &str, testval: &str, setval: &str) -> Result<bool> {
-        self.inner.kv.test_and_set(key, testval, setval).await
+        match self.inner.kv.put(key, setval).if_value(testval).await {
+            Ok(_) => Ok(true),
+            Err(error) if matches!(error.kind(), ErrorKind::ValueMismatch | ErrorKind::NotFound) => Ok(false),
+            Err(error) => Err(error),
+        }
     }
 
     /// Releases the lock, deletes the temporary keys and closes the handle. Callbacks stop, and later calls return

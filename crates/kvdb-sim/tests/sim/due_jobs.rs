@@ -274,27 +274,6 @@ fn a_clock_that_is_ahead_parks_no_retry_for_longer_than_its_backoff() {
 }
 
 #[test]
-fn a_worker_of_an_earlier_release_at_the_head_of_the_waiters_delays_no_due_job() {
-    on_every_profile(async |sim, [kv, _]| {
-        let old = sim.backend("old");
-        let waiter = Op::Put {
-            key: "_kvdb/lock/mail/turn/_kvdb/1b14fbbc17bc4952043a459bbf2c25e4".into(),
-            value: r#"{"id":"worker","since":1798290313388,"purpose":"worker"}"#.into(),
-            lease: Some(old.grant(40 * SECOND).await?.0),
-            previous: false,
-        };
-        old.commit(&Batch { guards: Vec::new(), ops: vec![waiter] }).await?;
-        let queue = Queue::new(&kv, "mail");
-        let put = async {
-            sleep(SECOND).await;
-            assert_eq!(kv.lock_holder("mail/turn").await?.unwrap().id, "worker");
-            queue.after(SECOND).put("7").await
-        };
-        timeout(3 * SECOND, async { tokio::try_join!(queue.next(), put) }).await.unwrap()?.0.finish().await
-    });
-}
-
-#[test]
 fn delayed_jobs_add_nothing_to_the_cost_of_a_job_or_of_an_idle_minute() {
     on_every_profile(async |sim, [kv, _]| {
         if !kv.capabilities().contains(Capabilities::NATIVE_TXN) {

@@ -102,7 +102,7 @@ async fn a_handover_does_not_wait_for_a_round_of_all_work() -> Result<()> {
     let handover = async {
         sleep(SECOND).await;
         has_backlog.send_replace(true);
-        tokio::spawn(async move { newcomer.run(take).await });
+        tokio::spawn(async move { newcomer.run_until(std::future::pending::<()>(), take).await });
         taken.wait_for(|count| *count == SHARDS / 2).await.unwrap();
     };
     Shards::new(&sim.client("a")?, "ingest", SHARDS).run_until(handover, &busy).await?;

@@ -107,7 +107,7 @@ pub(super) async fn directories(ctx: Ctx) -> Proof {
     for key in NEIGHBOURS.iter().chain(BELOW) {
         kv.put(key, "1").await?;
     }
-    let listed: Vec<String> = kv.enumerate("a").await?.into_iter().map(|pair| pair.key).collect();
+    let listed: Vec<String> = kv.list("a").await?.into_iter().map(|pair| pair.key).collect();
     ensure_eq!(listed, BELOW);
     ensure_eq!(kv.list("a").names().await?, BELOW);
     ensure_eq!(kv.list("a/").names().await?, BELOW, "a slash is added only where there is none");

@@ -25,7 +25,7 @@ pub(super) async fn slashes_are_kept(ctx: Ctx) -> Proof {
     for (gone, key) in SPELLINGS.iter().enumerate() {
         let mut watch = kv.watch_key(key).await?;
         ensure_eq!(kv.get(key).await?.map(|pair| pair.value), Some((*key).into()), "get {key:?}");
-        ensure!(kv.test_and_set(key, *key, "2").await?, "test_and_set {key:?} missed the key");
+        kv.put(key, "2").if_value(*key).await?;
         ensure_eq!(next_pair(&mut watch).await?.key, *key, "the event of {key:?}");
         let pair = kv.put_value(key, &5).await?;
         ensure_eq!(kv.get_value::<u32>(key).await?, Some(5), "get_value {key:?}");

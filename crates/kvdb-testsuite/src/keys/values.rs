@@ -30,7 +30,7 @@ pub(super) async fn any_bytes(ctx: Ctx) -> Proof {
         ensure_eq!(found.value, *value, "the result of the read");
         ensure_eq!(next_pair(&mut watch).await?.value, *value, "the event");
         ensure_eq!(kv.list("").await?[0].value, *value, "the list");
-        ensure!(kv.test_and_set("k", value.clone(), value.clone()).await?, "an equal value does not compare equal");
+        kv.put("k", value.clone()).if_value(value.clone()).await?;
         next_pair(&mut watch).await?;
     }
     let last = values.last().cloned().unwrap_or_default();
@@ -41,7 +41,6 @@ pub(super) async fn any_bytes(ctx: Ctx) -> Proof {
 pub(super) async fn absent_is_not_empty(ctx: Ctx) -> Proof {
     let kv = ctx.open().await?;
     ensure_eq!(kv.get("k").await?, None);
-    ensure!(!kv.test_and_set("k", "", "1").await?, "an absent key compares equal to an empty value");
     expect_kind(kv.put("k", "1").if_value("").await, &ErrorKind::NotFound)?;
     expect_kind(kv.delete("k").if_value("").await, &ErrorKind::NotFound)?;
     let made = kv.create("k", "").await?;
@@ -49,7 +48,7 @@ pub(super) async fn absent_is_not_empty(ctx: Ctx) -> Proof {
     ensure_eq!(kv.get("k").await?.map(|pair| pair.value), Some(Bytes::new()));
     ensure_eq!(kv.count("").await?, 1);
     expect_kind(kv.create("k", "").await, &ErrorKind::AlreadyExists)?;
-    ensure!(kv.test_and_set("k", "", "1").await?, "an empty value does not compare equal to one");
+    kv.put("k", "1").if_value("").await?;
     kv.update("k", "").await?;
     ensure_eq!(kv.delete("k").if_value("").await?.value, Bytes::new());
     ensure_eq!(kv.get("k").await?, None);
@@ -100,9 +99,7 @@ pub(super) async fn too_large_a_value(ctx: Ctx) -> Proof {
     let calls = recorder.calls();
     let kv = ctx.open_over(Options::new(), |_| recorder).await?;
     let value = Bytes::from(vec![b'x'; limit + 1]);
-    for verb in
-        ["put", "create", "update", "put_value", "compare_and_set", "test_and_set", "txn put", "tx put", "import"]
-    {
+    for verb in ["put", "create", "update", "put_value", "compare_and_set", "if_value", "txn put", "tx put", "import"] {
         let error = expect_kind(with_key(&kv, verb, "k", value.clone()).await, &ErrorKind::TooLarge { limit })
             .map_err(|failure| Failure::new(format_args!("{verb}: {failure}")))?;
         ensure!(error.to_string().contains(&limit.to_string()), "the limit is not named: {error}");

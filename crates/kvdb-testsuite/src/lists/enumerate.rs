@@ -1,4 +1,4 @@
-//! Tests `enumerate` and `keys`: ordering, separators, empty results and error reporting.
+//! Tests `list` and `keys`: ordering, separators, empty results and error reporting.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ pub(super) async fn sorted(ctx: Ctx) -> Proof {
     }
     let values: Vec<String> = keys.iter().map(|key| format!("d/{key}")).collect();
     keys.sort_unstable();
-    let listed = kv.enumerate("d").await?;
+    let listed = kv.list("d").await?;
     let expected: Vec<String> = keys.iter().map(|key| format!("d/{key}")).collect();
     ensure_eq!(listed.iter().map(|pair| pair.key.clone()).collect::<Vec<_>>(), expected);
     for pair in &listed {

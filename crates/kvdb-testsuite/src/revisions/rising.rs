@@ -147,7 +147,6 @@ pub(super) async fn nothing_else_takes_any(ctx: Ctx) -> Proof {
         expect_kind(kv.delete("absent").await, &ErrorKind::NotFound)?;
         expect_kind(kv.put("a", "1").if_unchanged(&pair).await, &ErrorKind::Modified)?;
         expect_kind(kv.put("a", "1").if_value("7").await, &ErrorKind::ValueMismatch)?;
-        ensure!(!kv.test_and_set("a", "7", "8").await?, "test_and_set of another value");
         expect_kind(kv.put("_kvdb", "1").await, &ErrorKind::InvalidArgument)?;
         Ok(())
     })

@@ -1,4 +1,4 @@
-//! Tests conditional writes: `compare_and_set`, `compare_and_delete`, `test_and_set` and the builders' conditions.
+//! Tests conditional writes: `compare_and_set`, `compare_and_delete` and the builders' conditions.
 
 use std::time::Duration;
 
@@ -243,19 +243,19 @@ pub(super) async fn delete_without_flag(ctx: Ctx) -> Proof {
     Ok(())
 }
 
-pub(super) async fn test_and_set(ctx: Ctx) -> Proof {
+pub(super) async fn exact_value(ctx: Ctx) -> Proof {
     let kv = ctx.open().await?;
-    ensure!(!kv.test_and_set("k", "", "1").await?, "it set an absent key");
+    expect_kind(kv.put("k", "1").if_value("").await, &ErrorKind::NotFound)?;
     ensure_eq!(kv.get("k").await?, None);
     let made = kv.put("k", "1").await?;
-    ensure!(!kv.test_and_set("k", "2", "3").await?, "it set a key of another value");
-    ensure!(!kv.test_and_set("k", "", "3").await?, "it set a key of another value");
-    ensure!(!kv.test_and_set("k", "11", "3").await?, "a longer value compares equal");
+    for other in ["2", "", "11"] {
+        expect_kind(kv.put("k", "3").if_value(other).await, &ErrorKind::ValueMismatch)?;
+    }
     ensure_eq!(kv.get("k").await?.map(|pair| pair.modified_index), Some(made.modified_index));
-    ensure!(kv.test_and_set("k", "1", "2").await?, "it did not set a key of that value");
+    kv.put("k", "2").if_value("1").await?;
     let now = kv.get("k").await?.ok_or_else(|| Failure::new("the key is absent"))?;
     ensure_eq!((now.value, now.created_index), (Bytes::from("2"), made.created_index));
-    ensure!(kv.test_and_set("k", "2", "2").await?, "an equal new value");
+    kv.put("k", "2").if_value("2").await?;
     ensure!(kv.get("k").await?.is_some_and(|pair| pair.modified_index > now.modified_index), "it is still a write");
     Ok(())
 }

@@ -31,7 +31,7 @@ tests! {
     "3.10 the builder's conditions are those of the table" => compare::builder_conditions;
     "3.11 compare_and_delete keeps every row of the table in every state of the key" => compare::delete_table;
     "3.11 compare_and_delete without a flag compares the value" => compare::delete_without_flag;
-    "3.12 test_and_set returns whether the value was the old one" => compare::test_and_set;
+    "3.12 if_value writes only over exactly that value" => compare::exact_value;
     "3.13 of racing creates exactly one wins, round after round" => race::creates;
     "3.13 of racing compare_and_sets exactly one wins" => race::compare_and_sets;
     "3.13 of racing deletions exactly one wins" => race::deletions;

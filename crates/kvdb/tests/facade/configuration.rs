@@ -76,9 +76,9 @@ async fn the_first_spellings_work() {
     #[cfg(feature = "log")]
     {
         handle.add_wrapper("logging", &Options::new()).unwrap();
-        assert_eq!(kv.wrappers(), ["log"]);
+        assert_eq!(kv.info().wrappers, ["log"]);
         handle.remove_wrapper("logging").unwrap();
-        assert!(kv.wrappers().is_empty());
+        assert!(kv.info().wrappers.is_empty());
     }
 }
 

@@ -42,7 +42,7 @@ async fn the_example_of_each_wrapper_adds_that_wrapper() {
     kv.add_wrapper("metrics", &shown!("metrics", Options::new())).unwrap();
     kv.add_wrapper("no-quorum", &shown!("no-quorum", Options::new().set("auto", true))).unwrap();
     kv.add_wrapper("tracing", &shown!("tracing", Options::new())).unwrap();
-    assert_eq!(kv.wrappers().len(), 4);
+    assert_eq!(kv.info().wrappers.len(), 4);
 
     // With `auto`, calls pass while the store works.
     kv.put("greeting", "hello").await.unwrap();

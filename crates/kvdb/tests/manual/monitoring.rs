@@ -127,7 +127,7 @@ fn a_dropped_future_resets_its_gauge() {
         };
         tokio::select! {
             _ = election.run("", ElectionOptions::new(), forever) => {}
-            _ = shards.run(forever) => {}
+            _ = shards.run_until(std::future::pending::<()>(), forever) => {}
             () = assert_gauges("1", "4") => {}
         }
         assert_gauges("0", "0").await;

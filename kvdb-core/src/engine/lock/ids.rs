@@ -13,14 +13,6 @@ use crate::{Key, KeyRange, Revision};
 /// The maximum number of free ids. If a handle has more waiters, they are spread over hundreds of locks with short queues.
 const KEPT: usize = 256;
 
-/// The prefix of ids from version 0.1.4 onward. Earlier versions use fully random ids.
-const GENERATION: &str = "00000001";
-
-/// Returns whether this waiter key was written by version 0.1.3 or earlier.
-pub(super) fn is_of_older_release(waiter: &Key) -> bool {
-    waiter.as_bytes().rsplit(|byte| *byte == b'/').next().is_some_and(|id| !id.starts_with(GENERATION.as_bytes()))
-}
-
 /// Returns the range of the waiters in a lock's directory. Their ids are hexadecimal, so they sort before its other keys.
 pub(crate) fn waiter_keys(directory: &str) -> KeyRange {
     KeyRange { end: Bound::Excluded(Key::from(format!("{directory}g"))), ..KeyRange::prefix(directory.as_bytes()) }
@@ -40,8 +32,7 @@ pub(super) struct WaiterIds(Mutex<Vec<WaiterId>>);
 impl WaiterIds {
     /// Returns an id that no other waiter uses: the one that was given back last, or a new one.
     pub(super) fn take(&self, random: &Generator) -> WaiterId {
-        let new = || format!("{GENERATION}{:024x}", random.within(0..=u128::MAX) >> 32);
-        self.0.lock().pop().unwrap_or_else(|| WaiterId { id: new(), used: Revision::ZERO })
+        self.0.lock().pop().unwrap_or_else(|| WaiterId { id: random.unique_id(), used: Revision::ZERO })
     }
 
     /// Frees a waiter's id. The store must have confirmed both the creation and the deletion of its key.

@@ -40,7 +40,7 @@ struct WaiterRecord {
         deserialize_with = "from_base64"
     )]
     value: Bytes,
-    /// Omitted if `value` implies it. Older versions ignore this field.
+    /// Omitted if `value` implies it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     purpose: Option<LockPurpose>,
 }

@@ -90,12 +90,6 @@ impl<'a, K: Kvdb + ?Sized> DeleteTree<'a, K> {
         self
     }
 
-    /// Like [`Self::fenced_by`], but accepts only a lock guard.
-    #[deprecated(since = "0.1.3", note = "use `fenced_by`")]
-    pub fn fence(self, lock: &LockGuard) -> Self {
-        self.fenced_by(lock)
-    }
-
     timeout! {
         /// Sets the timeout for each step of the deletion. Large directories are deleted in several steps.
     }

@@ -156,12 +156,6 @@ macro_rules! conditions {
             self
         }
 
-        /// Like [`Self::fenced_by`], but accepts only a lock guard.
-        #[deprecated(since = "0.1.3", note = "use `fenced_by`")]
-        pub fn fence(self, lock: &LockGuard) -> Self {
-            self.fenced_by(lock)
-        }
-
         /// Applies the change only if a lock is still held. Otherwise, the call fails with `LockLost`.
         ///
         /// Pass a [`Fence`], or a reference to a lock guard, job or fence. If you add several fences, all of their

@@ -21,12 +21,6 @@ impl<'a, K: Kvdb + ?Sized, F> Transact<'a, K, F> {
         Self { kv, closure, fence: None, timeout: None }
     }
 
-    /// Like [`Self::fenced_by`], but accepts only a lock guard.
-    #[deprecated(since = "0.1.3", note = "use `fenced_by`")]
-    pub fn fence(self, lock: &LockGuard) -> Self {
-        self.fenced_by(lock)
-    }
-
     /// Commits the transaction only if the fence's lock is still held. Otherwise, the call fails with `LockLost`.
     ///
     /// The commit checks every fence, including any that the closure adds with [`Tx::fenced_by`].

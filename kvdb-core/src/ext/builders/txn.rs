@@ -42,12 +42,6 @@ impl<'a, K: Kvdb + ?Sized> TxnBuilder<'a, K> {
         self
     }
 
-    /// Like [`Self::fenced_by`], but accepts only a lock guard.
-    #[deprecated(since = "0.1.3", note = "use `fenced_by`")]
-    pub fn fence(self, lock: &LockGuard) -> Self {
-        self.fenced_by(lock)
-    }
-
     /// Runs the transaction only if the fence's lock is still held.
     ///
     /// Otherwise, the call fails with `LockLost` and neither branch runs. If you add several fences, all of their locks

@@ -209,23 +209,6 @@ impl Election {
         Ok(Campaign::start(&self.kv, &self.name, options))
     }
 
-    /// Like [`Election::run`], but only for work that returns `kvdb::Result`.
-    ///
-    /// The work is run again after each `LockLost` error.
-    ///
-    /// # Errors
-    /// Returns any error from `work` other than `LockLost`, and any error from [`Election::campaign`]. Returns `Closed`
-    /// if the handle has been closed.
-    #[deprecated(since = "0.1.3", note = "use `run`, or `run_until` in a service")]
-    pub async fn lead<T, W: IntoFuture<Output = Result<T>>>(
-        &self,
-        value: impl IntoValue,
-        options: ElectionOptions,
-        work: impl FnMut(Fence) -> W,
-    ) -> Result<T> {
-        self.repeat_after_losses(value.into_value(), options, work).await
-    }
-
     /// Runs `work` once per term, until it finishes while this process is still the leader, with a result other than
     /// `LockLost`.
     async fn repeat_after_losses<T, W: IntoFuture<Output = Result<T>>>(

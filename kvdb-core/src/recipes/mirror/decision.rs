@@ -89,7 +89,7 @@ pub(super) fn decide(facts: Facts<'_>) -> Decision<'_> {
     } else if facts.is_target_empty {
         compare(MirrorReason::Emptied)
     } else if position.copied.is_some() && position.selection.is_none() && facts.target_trims {
-        // Start over, because releases up to 0.1.5 may have deleted copies in the key range that they already compared.
+        // Start over, because the writer of such a position may have deleted copies in the key range that it compared.
         compare(MirrorReason::Resumed)
     } else {
         Decision::Resume(position)

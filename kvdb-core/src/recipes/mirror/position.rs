@@ -19,14 +19,14 @@ pub(super) struct Position {
     pub(super) revision: Revision,
     /// The last copied key. `None` after the copy is complete.
     pub(super) copied: Option<String>,
-    /// Releases up to 0.1.5 ignore this field, and drop it when they write the position.
+    /// What the mirror copies. A stored position may lack this field and the following ones.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) selection: Option<Selection>,
     /// The target's revision when the mirror last copied a key or began a comparison. Newer keys belong to other
     /// writers. `None` stands for the revision at which this position was written.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) committed: Option<Revision>,
-    /// The target's `trim_slashes` option. Releases up to 0.1.6 ignore and drop both this field and `loss`.
+    /// The target's `trim_slashes` option.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) trim_slashes: Option<bool>,
     /// A description of the proof that the source has lost data since `revision`. It is saved because the evidence

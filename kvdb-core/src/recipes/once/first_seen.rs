@@ -4,8 +4,8 @@
 //! and which tick it expected. The value is JSON:
 //! `{"at":"2026-01-15T10:00:00.123456789Z","next":"2026-02-01T00:00:00Z"}`.
 //!
-//! The sighting cannot be stored in `once/<name>`, because 0.1.4 treats any number there as done. If the user may not
-//! access this key, the job still runs, but a restart can skip its first tick.
+//! The sighting is not stored in `once/<name>`, because any number there counts as done. If the user may not access
+//! this key, the job still runs, but a restart can skip its first tick.
 
 use serde::{Deserialize, Serialize};
 

@@ -48,7 +48,7 @@ pub struct DeadJob {
     pub value: Bytes,
     /// The time at which the job was dead-lettered, according to the worker's clock.
     ///
-    /// Workers running version 0.1.4 or earlier do not always record this time or the reason.
+    /// The time and the reason are `None` if the store has no record of the failure.
     pub failed_at: Option<SystemTime>,
     /// The reason that the worker gave. If it had over 200 characters, `…` replaces its middle.
     pub reason: Option<String>,

@@ -20,12 +20,11 @@ pub struct JobInfo {
     /// The time at which the job is or was due.
     ///
     /// If the job is running, was revived or was given back, this is the time at which it was first due. It is `None`
-    /// if the job is dead, or if a worker running version 0.1.4 or earlier failed it with
-    /// [`Job::fail_with`](super::Job::fail_with).
+    /// if the job is dead, or if the store has no record of when it is retried.
     pub due: Option<SystemTime>,
     /// The number of attempts that count against the job's limit, including one that is currently running.
     ///
-    /// This is `None` if the job was dead-lettered by version 0.1.4 or earlier.
+    /// This is `None` if the job is dead and its attempts were not recorded.
     pub attempts: Option<u32>,
     /// The time at which the last attempt failed, according to the worker's clock.
     ///
@@ -166,7 +165,7 @@ struct StoredJob<'a> {
 impl StoredJob<'_> {
     fn describe(self, layout: Layout<'_>, now: SystemTime) -> JobInfo {
         let Self { id, state, copy, attempts, why } = self;
-        // Workers running older releases can leave an earlier attempt's reason behind.
+        // The stored reason can belong to an earlier attempt.
         let is_current = |failure: &LastFailure| state == JobState::Dead || failure.attempt == Some(attempts);
         let failure = why.map(LastFailure::read).filter(is_current).unwrap_or_default();
         let named = copy.and_then(|copy| time_in_name(layout, &copy.key));

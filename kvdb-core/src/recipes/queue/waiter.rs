@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::finder::WaitHints;
 use super::{Queue, restored, runtime_ended};
 use crate::backend::sleep;
-use crate::types::{Cancellation, LockPurpose, Signal};
+use crate::types::{Cancellation, LockPurpose};
 use crate::{Error, ErrorKind, Kvdb as _, KvdbExt as _, LockLayout, LockOptions, Result, Watch};
 
 /// If the first waiting worker dies or is no longer polled, the other waiting workers get no job for this long.
@@ -54,8 +54,7 @@ pub(super) struct Waiter {
 
 /// The stages of a waiter, in order. The worker searches for a job after each step.
 enum Stage {
-    /// Waiting for the lock. The waiter also advances if it is behind a worker running 0.1.3 or earlier, which cannot see
-    /// parked jobs.
+    /// Waiting for the lock.
     Queued(watch::Receiver<bool>),
     /// First in line, but not watching yet. During a burst, the worker finds a job at this stage and never needs a watch.
     First,
@@ -133,7 +132,6 @@ async fn hold_watch_lock(
         skips_delay: true,
         cancellation: cancellation.clone(),
         purpose: LockPurpose::Worker,
-        behind_older_release: Signal(Some(first.clone())),
         ..LockOptions::default()
     };
     let unpolled = async { while let Ok(Ok(())) = tokio::time::timeout(WATCH_LOCK_TTL, heartbeat.changed()).await {} };

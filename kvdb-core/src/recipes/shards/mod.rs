@@ -176,20 +176,6 @@ impl Shards {
         }
     }
 
-    /// Like [`run_until`](Self::run_until), but without a graceful shutdown.
-    ///
-    /// The future keeps running until it fails or you drop it.
-    ///
-    /// # Errors
-    /// Returns the same errors as [`run_until`](Self::run_until).
-    pub async fn run<W, E>(&self, work: impl FnMut(Shard) -> W) -> Result<()>
-    where
-        W: Future<Output = Result<(), E>>,
-        E: Into<Failure>,
-    {
-        self.run_until(std::future::pending::<()>(), work).await
-    }
-
     /// Returns the owner of each shard, indexed by shard number.
     ///
     /// An entry is `None` while the shard is moving between members, or if no member is running.

@@ -1,4 +1,4 @@
-//! Tests `transact`: retries after a conflict, deadlines, TTLs, and which keys it reads.
+//! Tests `run_transaction`: retries after a conflict, deadlines, TTLs, and which keys it reads.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -9,17 +9,16 @@ use kvdb_core::txn::{absent, get, modified, present, put, value};
 use crate::common::{Plan, ShortLeases, lacking, open, store};
 
 #[tokio::test]
-#[expect(deprecated, reason = "`transact` must keep working")]
-async fn transact_repeats_its_closure_after_a_conflict_and_needs_no_error_type() {
+async fn a_transaction_repeats_its_closure_after_a_conflict() {
     let kv = store();
     let runs = AtomicUsize::new(0);
-    let raised = kv.transact(async |tx| {
+    let raised = kv.run_transaction(async |tx| {
         let count = tx.get_value::<u32>("count").await?.unwrap_or(0) + 1;
         if runs.fetch_add(1, Ordering::SeqCst) == 0 {
             kv.put("count", "6").await?;
         }
         tx.put_value("count", &count)?;
-        Ok(count)
+        Ok::<_, Error>(count)
     });
     assert_eq!(raised.await.unwrap(), 7);
     assert_eq!(kv.get_value("count").await.unwrap(), Some(7));

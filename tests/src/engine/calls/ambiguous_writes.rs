@@ -127,14 +127,6 @@ pub(super) async fn reply_lost(ctx: Ctx) -> Proof {
         }
         ensure!(commits.load(Ordering::SeqCst) <= 2, "{verb} was sent {} times", commits.load(Ordering::SeqCst));
     }
-    // test_and_set returns true or false. After its own success it must not return false.
-    arrange(&other, "if_value").await?;
-    let (kv, _) = over(&ctx, |at| if at == 0 { Fault::LoseReply(cut_off()) } else { Fault::None }).await?;
-    match kv.test_and_set("k", "before", "after").await {
-        Ok(true) => {}
-        Ok(false) => fail!("test_and_set takes its own success for another's"),
-        Err(error) => ensure_eq!(error.retry(), Retry::Ambiguous),
-    }
     Ok(())
 }
 

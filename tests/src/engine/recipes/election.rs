@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use kvdb_core::prelude::*;
-use kvdb_core::recipes::{Campaign, Election, ElectionEvent, ElectionOptions};
+use kvdb_core::recipes::{Campaign, Election, ElectionEvent, ElectionOptions, LockInspector};
 use kvdb_core::{CallOptions, Kvdb, Options};
 use kvdb_testsuite::help::{DELAY, eventually, expect_error, expect_kind, soon};
 use kvdb_testsuite::tap::Tap;
@@ -70,24 +70,26 @@ pub(super) async fn hands_over(ctx: Ctx) -> Proof {
     Ok(())
 }
 
-#[expect(deprecated, reason = "`lead` must keep working")]
 pub(super) async fn work_of_the_leader(ctx: Ctx) -> Proof {
     let (kv, tap) = Tap::open(&ctx, Options::new()).await?;
     let election = Election::new(&kv, "job");
     let options = ElectionOptions::new().ttl(ctx.ttl(Duration::from_secs(600)));
     let fences = Mutex::new(Vec::new());
     let (kv, fences) = (&kv, &fences);
-    // The first term ends with a loss, the second because the job returns that it lost, the third with a result.
-    let leading = election.lead("", options.clone(), |fence| async move {
+    // The first term ends with a loss, the second with an error after a loss, the third with a result.
+    let leading = election.run("", options.clone(), |fence| async move {
         let term = {
             let mut fences = fences.lock().expect("a lock");
             fences.push(fence.clone());
             fences.len()
         };
-        kv.put("data", term.to_string()).fenced_by(fence).await?;
+        kv.put("data", term.to_string()).fenced_by(&fence).await?;
         match term {
             1 => std::future::pending().await,
-            2 => Err(Error::new(ErrorKind::LockLost, "lost")),
+            2 => {
+                LockInspector::new(kv).break_lock("job", fence.token()).await?;
+                Err(Error::new(ErrorKind::LockLost, "lost"))
+            }
             _ => Ok(term),
         }
     });
@@ -105,7 +107,7 @@ pub(super) async fn work_of_the_leader(ctx: Ctx) -> Proof {
     }
     // The terms are short, so that events and the end of the work coincide.
     for _ in 0..20 {
-        soon("a short term", election.lead("", options.clone(), |fence| kv.put("data", "short").fenced_by(fence)))
+        soon("a short term", election.run("", options.clone(), |fence| kv.put("data", "short").fenced_by(fence)))
             .await??;
         ensure_eq!(queued(&ctx, "job").await?, 0, "candidates after the work has ended");
     }

@@ -260,7 +260,10 @@ pub(super) async fn routers(ctx: Ctx) -> Proof {
     .await?;
 
     let other = ingest(&router, 3);
-    let refused = expect_kind(soon("the refusal", other.run(idle_work)).await?, &ErrorKind::InvalidArgument)?;
+    let refused = expect_kind(
+        soon("the refusal", other.run_until(std::future::pending::<()>(), idle_work)).await?,
+        &ErrorKind::InvalidArgument,
+    )?;
     ensure!(refused.to_string().contains("with 2 shards, not 3; to change the number"), "{refused}");
     expect_kind(other.owners().await, &ErrorKind::InvalidArgument)?;
     expect_kind(soon("the refusal", other.watch_owners().next()).await?, &ErrorKind::InvalidArgument)?;
@@ -331,7 +334,10 @@ pub(super) async fn refused(ctx: Ctx) -> Proof {
     let kv = ctx.open().await?;
     let sets = [ingest(&kv, 0), ingest(&kv, u32::MAX), Shards::new(&kv, "", 4), Shards::new(&kv, "_kvdb", 4)];
     for set in sets {
-        expect_kind(soon("the refusal", set.run(idle_work)).await?, &ErrorKind::InvalidArgument)?;
+        expect_kind(
+            soon("the refusal", set.run_until(std::future::pending::<()>(), idle_work)).await?,
+            &ErrorKind::InvalidArgument,
+        )?;
         expect_kind(set.owners().await, &ErrorKind::InvalidArgument)?;
     }
     Ok(())
@@ -378,7 +384,7 @@ pub(super) async fn lost_while_not_polled(ctx: Ctx) -> Proof {
     let (kv, tap) = Tap::open(&ctx, Options::new()).await?;
     let (started, mut shards) = mpsc::unbounded_channel();
     let set = ingest(&kv, 1);
-    let mut call = pin!(set.run(|shard| {
+    let mut call = pin!(set.run_until(std::future::pending::<()>(), |shard| {
         drop(started.send(shard.clone()));
         idle_work(shard)
     }));
@@ -452,7 +458,7 @@ pub(super) async fn stuck(ctx: Ctx) -> Proof {
     let [one, two, three] = ctx.racers().await?;
     let board = Board::default();
     let set = ingest(&one, 6);
-    let mut stuck = pin!(set.run(|shard| board.clone().work("stuck", shard)));
+    let mut stuck = pin!(set.run_until(std::future::pending::<()>(), |shard| board.clone().work("stuck", shard)));
     let b = board.join(ingest(&two, 6), "b");
     let c = board.join(ingest(&three, 6), "c");
     tokio::select! {

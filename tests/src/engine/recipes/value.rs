@@ -65,8 +65,7 @@ pub(super) async fn live(ctx: Ctx) -> Proof {
     ensure!(soon("the end", port.changed()).await?.is_err(), "a value after the end");
     other.put("port", "no number").await?;
     expect_kind(other.live_value::<u16>("port").await, &ErrorKind::Serialization)?;
-    #[expect(deprecated)]
-    let mut port = other.live_value_or("port", 443).await?;
+    let mut port = other.live_value_with_default("port", 443).await?;
     ensure_eq!(*port.borrow_and_update(), 443);
     other.put("port", "80").await?;
     soon("a value", port.changed()).await??;

@@ -54,7 +54,6 @@ pub(super) async fn decides(ctx: Ctx) -> Proof {
     Ok(())
 }
 
-#[expect(deprecated, reason = "`.fence(&lock)` must keep working")]
 pub(super) async fn refuses(ctx: Ctx) -> Proof {
     let (kv, other) = (ctx.open().await?, ctx.open().await?);
     kv.put("a", "1").await?;
@@ -62,9 +61,9 @@ pub(super) async fn refuses(ctx: Ctx) -> Proof {
     let fenced =
         |fence: Fence| kv.txn().fenced_by(fence).when(present("a")).then(put("a", "then")).otherwise(put("a", "else"));
     ensure!(fenced(lock.fence()).await?.succeeded);
-    let absent = kv.txn().fence(&lock).when(present("b")).then(put("a", "then")).otherwise(get("a")).await?;
+    let absent = kv.txn().fenced_by(&lock).when(present("b")).then(put("a", "then")).otherwise(get("a")).await?;
     ensure_eq!((absent.succeeded, absent.results.len()), (false, 1));
-    let counted = kv.run_transaction(async |tx| tx.put("count", "1")).fence(&lock).await;
+    let counted = kv.run_transaction(async |tx| tx.put("count", "1")).fenced_by(&lock).await;
     ensure!(counted.is_ok(), "{counted:?}");
     lock.release().await?;
     // Neither branch runs, whether or not there is a new holder.

@@ -89,10 +89,7 @@ impl Request {
 
     /// Returns the value of the waiter's claim, if the lock has a delay.
     fn claim(&self) -> Result<Option<Bytes>> {
-        // For compatibility with published versions, a claim has no value or purpose. A shard's claim does include its
-        // purpose, so that listings can group it.
-        let purpose = Some(self.purpose).filter(|purpose| *purpose == LockPurpose::Shard).unwrap_or_default();
-        let record = || self.directory.record(&self.id, self.mode, purpose, &Bytes::new(), self.locks.core.now());
+        let record = || self.directory.record(&self.id, self.mode, self.purpose, &Bytes::new(), self.locks.core.now());
         self.delay.map(|_| record()).transpose()
     }
 

@@ -15,7 +15,6 @@ use self::enter::Place;
 use super::Locks;
 use super::cancel::{Dropped, ToTheEnd};
 use super::guard::{Held, LockGuard};
-use super::ids::is_of_older_release;
 use super::queue::{Directory, Position, Queue, WaiterKeys, lease_lost};
 use super::tail::{Tail, View};
 use super::wait::Cleared;
@@ -66,7 +65,6 @@ pub(crate) struct Request {
     cancellation: Cancellation,
     reports_recovery: bool,
     stands_by: bool,
-    behind_older_release: Signal,
     interrupted: Signal,
 }
 
@@ -121,7 +119,6 @@ impl Locks {
             cancellation: options.cancellation,
             reports_recovery: options.reports_recovery,
             stands_by: options.stands_by && layout == LockLayout::Kvdb && reads_tail,
-            behind_older_release: options.behind_older_release,
             interrupted: options.interrupted,
         };
         let longest = WaiterKeys::new(request.directory.prefix(), &self.core.random.unique_id()).cancel;
@@ -225,12 +222,6 @@ impl Request {
             };
             let (View::Complete(queue) | View::Partial(_, queue)) = &view;
             ensure_queued(queue, &waiter.entry)?;
-            let mut earlier = queue.waiters.iter().rev().skip_while(|other| other.key != waiter.entry.key).skip(1);
-            if let Signal(Some(signal)) = &self.behind_older_release
-                && earlier.next().is_some_and(|other| is_of_older_release(&other.key))
-            {
-                signal.send_replace(true);
-            }
             let queue = match view {
                 View::Complete(queue) => queue,
                 View::Partial(tail, queue) => match tail.blockers(&queue, &self.directory, &waiter.entry, self.mode)? {

@@ -24,9 +24,9 @@
 //! a parked key that becomes due while the job is claimed. All copies share one claim key, so a job can run once for each
 //! copy, but never concurrently.
 //!
-//! A job that is not due is *parked* outside `jobs/`. Otherwise, workers running 0.1.3 or earlier would take it too
-//! early, and every search would have to skip it. The directories sort as `jobs-failed`, `jobs`, `jobs_scheduled`, so a
-//! single range read returns all unfinished jobs at one revision, with or without those scheduled for later.
+//! A job that is not due is *parked* outside `jobs/`, so that searches don't have to skip it. The directories sort as
+//! `jobs-failed`, `jobs`, `jobs_scheduled`, so a single range read returns all unfinished jobs at one revision, with or
+//! without those scheduled for later.
 //!
 //! A delayed job is *hurried* if `make_due` has made it due early. Its id still lies in the future, so it would sort
 //! behind newer jobs if it waited in `jobs/`. For such a job, `give_back` and `revive` park it, and a failure uses `park`
@@ -43,7 +43,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 pub(super) use self::candidate::{Candidate, HurriedJob};
 pub use self::state::JobState;
 pub(super) use self::state::{Claim, JobKeys};
-pub(super) use self::transitions::{ClaimReply, FinishReply, ParkedReply, Parking, Pause, is_worker_step};
+pub(super) use self::transitions::{ClaimReply, FinishReply, ParkedReply, Parking, Pause};
 pub(super) use self::values::{FailedAttempt, LastFailure, Tries};
 use crate::builders::List;
 use crate::engine::for_recipes::{microseconds, unix_microseconds};

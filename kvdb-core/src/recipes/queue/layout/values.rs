@@ -75,8 +75,7 @@ impl Tries {
 
 /// The key `why/ID`. Its value is JSON with `at` in Unix milliseconds, `reason`, `attempt` and, for a failed claim, `retry_at`.
 ///
-/// Versions up to 0.1.4 write this key only for dead jobs, and omit `attempt`. They do not delete it when they claim or
-/// cancel a retry.
+/// A stored key may lack `attempt`, or be left over from an earlier attempt.
 #[derive(Clone, Debug, Default)]
 pub(in crate::recipes::queue) struct LastFailure {
     pub(in crate::recipes::queue) at: Option<SystemTime>,
