@@ -10,14 +10,14 @@ pub mod contract {
 mod engine;
 mod ext;
 #[doc(hidden)]
-pub mod monitor;
+pub mod internal;
+mod monitor;
 pub mod options;
 mod outage;
 pub mod portworx;
 pub mod prelude;
 mod process;
-#[doc(hidden)]
-pub mod random;
+mod random;
 pub mod recipes;
 pub mod txn;
 mod types;

@@ -1,4 +1,4 @@
-//! Lets recipes report their activity to the `metrics` wrapper. This module is not an API for apps.
+//! Lets recipes report their activity to the `metrics` wrapper.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};

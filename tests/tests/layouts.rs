@@ -221,7 +221,7 @@ fn fixed_time() -> SystemTime {
 
 /// Returns a job that ticks at this time after each full hour, in a store whose clock stands `elapsed` after the fixed time.
 fn hourly(store: &Store, offset: u64, elapsed: Duration) -> Once {
-    store.kv.engine().set_clock(move || fixed_time() + elapsed);
+    kvdb_core::internal::set_clock(&store.kv, move || fixed_time() + elapsed);
     Once::new(&store.kv, "report").id("runner").schedule(move |after| {
         let second = after.duration_since(SystemTime::UNIX_EPOCH).ok()?.as_secs();
         Some(SystemTime::UNIX_EPOCH + Duration::from_secs((second + 1 - offset).next_multiple_of(3600) + offset))
@@ -432,7 +432,7 @@ async fn a_released_leader_and_candidate_lead_first() -> Result<()> {
 #[tokio::test]
 async fn released_parked_jobs_are_delivered_with_their_attempts() -> Result<()> {
     let store = Store::load(&released()["parked jobs"]).await?;
-    store.kv.engine().set_clock(|| SystemTime::now() + 24 * HOUR);
+    kvdb_core::internal::set_clock(&store.kv, || SystemTime::now() + 24 * HOUR);
     let queue = Queue::new(&store.kv, "mail");
     for (value, attempt) in [("given back", 3), ("delayed", 1), ("snoozed", 1), ("failed", 2)] {
         let job = soon(queue.next()).await?;
@@ -569,7 +569,7 @@ async fn a_released_next_tick_keeps_a_moved_tick_from_running() -> Result<()> {
 #[tokio::test]
 async fn the_reason_of_a_released_retry_is_read() -> Result<()> {
     let store = Store::load(&released()["parked jobs with reasons"]).await?;
-    store.kv.engine().set_clock(fixed_time);
+    kvdb_core::internal::set_clock(&store.kv, fixed_time);
     let retry = Queue::new(&store.kv, "mail").jobs(JobState::Retrying, 1).await?.remove(0);
     assert!(retry.reason.unwrap().contains("no mailbox") && retry.failed_at.is_some());
     Ok(())

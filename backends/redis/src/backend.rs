@@ -151,7 +151,7 @@ impl Backend for RedisBackend {
         let txn = NativeTxn {
             compares: batch.guards.iter().map(Into::into).collect(),
             then: batch.ops.iter().cloned().map(NativeOp::Write).collect(),
-            otherwise: Vec::new(),
+            ..NativeTxn::default()
         };
         let reply = self.run(&txn).await?;
         let results = reply.results.into_iter().filter_map(|result| match result {

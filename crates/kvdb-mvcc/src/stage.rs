@@ -321,7 +321,7 @@ impl<V: Payload> Stage<'_, V> {
         let ttl = checked_ttl(ttl)?;
         let id = loop {
             // Positive, so that every tool and language prints the same number.
-            let number = kvdb_core::random::within(1..=i64::MAX);
+            let number = kvdb_core::internal::random::within(1..=i64::MAX);
             if let Some(id) = LeaseNumber::new(number).filter(|id| self.lease(*id).is_none()) {
                 break id;
             }

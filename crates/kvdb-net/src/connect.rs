@@ -122,7 +122,6 @@ impl Connector {
     }
 
     /// Turns on TCP keepalive, and adds TLS if the connector has it.
-    #[doc(hidden)] // For the backends of this workspace.
     pub async fn secure(&self, endpoint: &Endpoint, tcp: TcpStream) -> Result<Connection, ConnectError> {
         let probes = TcpKeepalive::new().with_time(KEEPALIVE_PERIOD);
         #[cfg(not(any(target_os = "openbsd", target_os = "solaris")))]
@@ -146,11 +145,6 @@ impl Connector {
         }
     }
 
-    #[doc(hidden)] // For a backend that sets options of the socket.
-    pub async fn tcp(&self, endpoint: &Endpoint) -> Result<TcpStream, ConnectError> {
-        self.reach(endpoint, |tcp| async { Ok(tcp) }).await
-    }
-
     /// Connects to the host's addresses in turn, runs `greet` on each connection, and returns the first successful result.
     ///
     /// If an address is slow, the next one is tried concurrently. Later connections avoid the addresses that came
@@ -158,7 +152,6 @@ impl Connector {
     ///
     /// # Errors
     /// Returns the last error from `greet`, or the last TCP error if no address accepted a connection.
-    #[doc(hidden)] // For the backends of this workspace.
     pub async fn reach<T, E: From<ConnectError>, F: Future<Output = Result<T, E>>>(
         &self,
         endpoint: &Endpoint,
@@ -169,7 +162,6 @@ impl Connector {
     }
 
     /// Like [`Connector::reach`], for a host that has been resolved.
-    #[doc(hidden)] // For the backends of this workspace.
     pub async fn reach_at<T, E: From<ConnectError>, F: Future<Output = Result<T, E>>>(
         &self,
         addresses: Vec<SocketAddr>,
@@ -223,7 +215,6 @@ impl ConnectError {
     }
 
     /// Returns whether the server or the DNS did not reply in time.
-    #[doc(hidden)] // For the backends of this workspace.
     #[must_use]
     pub fn is_timeout(&self) -> bool {
         match self {
@@ -273,6 +264,10 @@ mod tests {
 
     const LIMIT: Duration = Duration::from_secs(30);
 
+    async fn tcp(endpoint: &Endpoint) -> TcpStream {
+        connector().reach(endpoint, |tcp| async { Ok::<_, ConnectError>(tcp) }).await.unwrap()
+    }
+
     fn connector() -> Connector {
         Connector { tls: None, server_name: None, timeout: LIMIT }
     }
@@ -299,7 +294,7 @@ mod tests {
     #[tokio::test]
     async fn an_idle_connection_sends_a_keepalive_probe_every_15_seconds() {
         let (_listener, endpoint) = listen().await;
-        let tcp = connector().tcp(&endpoint).await.unwrap();
+        let tcp = tcp(&endpoint).await;
         let socket = SockRef::from(&tcp).try_clone().unwrap();
         let _connection = connector().secure(&endpoint, tcp).await.unwrap();
         assert!(socket.keepalive().unwrap());
@@ -317,7 +312,7 @@ mod tests {
     }
 
     async fn reached(endpoint: &Endpoint) -> std::net::SocketAddr {
-        connector().tcp(endpoint).await.unwrap().peer_addr().unwrap()
+        tcp(endpoint).await.peer_addr().unwrap()
     }
 
     async fn read_greeting(mut tcp: TcpStream) -> Result<u8, ConnectError> {

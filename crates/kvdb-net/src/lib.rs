@@ -32,30 +32,24 @@ mod tls;
 mod verify;
 mod x509;
 
-#[doc(hidden)] // For the backends of this workspace and their tests.
-pub use addresses::{avoid, resolve, set_addresses};
+#[doc(hidden)] // For the tests of this workspace.
+pub use addresses::set_addresses;
+pub use addresses::{avoid, resolve};
 pub use attempt::{Attempts, SharedError};
 pub use batch::batched;
-#[doc(hidden)] // For the backends of this workspace.
-pub use connect::within_option;
-pub use connect::{ConnectError, Connection, Connector, Io, within};
+pub use connect::{ConnectError, Connection, Connector, Io, within, within_option};
 pub use credential::Credential;
 pub use endpoint::{Endpoint, parse_endpoints, uses_tls};
 pub use error::{Call, Effect, Failure, compacted, future_revision, root_cause};
 pub use feed::{Batches, Source, backoff, feed};
 pub use group::{Grouped, Grouping};
 pub use health::{Health, State};
-#[doc(hidden)] // For the backends of this workspace.
 pub use lookups::Lookups;
-#[doc(hidden)] // For the backends of this workspace.
 pub use mutex::locked;
-#[doc(hidden)] // For the backends of this workspace.
-pub use options::DEFAULT_TIMEOUT;
-pub use options::{invalid, timeout, user};
+pub use options::{DEFAULT_TIMEOUT, invalid, timeout, user};
 pub use pages::{list, pages};
 pub use pem::read_pem;
 pub use pool::{Candidate, Pool, Server};
 pub use range::{Newest, common_prefix, half_open, key_of, successor};
-#[doc(hidden)] // For the backends of this workspace.
 pub use renewed::Renewed;
 pub use tls::{TlsOptions, provider, tls_problem, without_tls};

@@ -13,7 +13,6 @@ use kvdb_core::{Error, Result};
 use crate::locked;
 
 /// A value that is loaded from files, and reloaded when any of them changes.
-#[doc(hidden)]
 pub struct Renewed<T> {
     files: Vec<PathBuf>,
     read: Box<dyn Fn() -> Result<Arc<T>> + Send + Sync>,

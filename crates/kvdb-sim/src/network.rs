@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt, stream};
 use kvdb_core::backend::{BoxStream, Changes, Error, ErrorKind, Feed, Result, Retry};
-use kvdb_core::random::Generator;
+use kvdb_core::internal::random::Generator;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, UNIX_EPOCH};
 
+use kvdb_core::internal::random::{self, Generator, Seeded};
 use kvdb_core::options::duration;
-use kvdb_core::random::{self, Generator, Seeded};
 use kvdb_core::{Backend, Capabilities, Error, ErrorKind, Handle, Options, Result};
 
 use crate::Profile;
@@ -150,9 +150,9 @@ impl Sim {
         let kv = self.store.random.enter(|| Handle::open(self.profile.name(), backend, domain, options))?;
         let timeline = Arc::clone(&self.store.timeline);
         let began = timeline.began;
-        kv.engine().set_clock(move || UNIX_EPOCH + START + began.elapsed());
+        kvdb_core::internal::set_clock(&kv, move || UNIX_EPOCH + START + began.elapsed());
         let name = name.to_owned();
-        kv.engine().trace_locks(move |change, lock, token| {
+        kvdb_core::internal::trace_locks(&kv, move |change, lock, token| {
             // The idle workers of a queue take this lock for each job.
             if !lock.ends_with("/turn") {
                 timeline.effect(format_args!("{name}: {change} the lock `{lock}`, token {token}"));

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, SystemTime};
 
 use kvdb_core::backend::{Bytes, Key, KeyRange, LeaseId, Recovery, Result, Revision};
-use kvdb_core::random::Generator;
+use kvdb_core::internal::random::Generator;
 use kvdb_mvcc::{Clock, Found, Index, LeaseNumber, LeaseUpdate, Meta, Stage};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};

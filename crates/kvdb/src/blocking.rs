@@ -70,7 +70,7 @@ impl Drop for Owner {
         let (kv, (released, waiting)) = (self.handle.clone(), mpsc::sync_channel(1));
         if let Some(runtime) = self.threads.0.as_ref().filter(|_| !kv.engine().is_closed()) {
             runtime.spawn(async move {
-                kv.engine().release_locks().await;
+                kvdb_core::internal::release_locks(&kv).await;
                 released.send(())
             });
             // No timer of the runtime: this may be one of its threads.

@@ -35,8 +35,8 @@ pub use kvdb_core::{
     KvdbExt, Lease, LeaseId, LeaseInfo, Limits, ListOptions, ListPage, Listing, LockGuard, LockHolder, LockLayout,
     LockMode, LockOptions, MemberInfo, OnGap, Operation, Options, Outage, OutageCallback, Pages, PermissionType,
     Precondition, PutOptions, Result, Retry, Revision, Secret, Snapshot, SnapshotOptions, Target, Tx, Txn, TxnOp,
-    TxnReply, TxnResult, UserGrant, Watch, WatchOptions, WatchStart, backend, builders, contract, key_text, options,
-    recipes, txn, wrapper,
+    TxnReply, TxnResult, UserGrant, Watch, WatchOptions, WatchStart, backend, builders, contract, internal, key_text,
+    options, recipes, txn, wrapper,
 };
 #[cfg(feature = "sim")]
 #[doc(inline)]

@@ -5,7 +5,6 @@ mod backoff;
 mod check;
 mod conventions;
 pub mod decorator;
-#[doc(hidden)]
 pub mod details;
 mod gate;
 mod known;

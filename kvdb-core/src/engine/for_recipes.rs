@@ -21,7 +21,7 @@ pub(crate) use super::keys::{DirectoryPage, DirectoryScan, KeySpan, ScannedDirec
 pub(crate) use super::lease::HeldKey;
 pub(crate) use super::lock::{ChangedLocks, ToTheEnd};
 use crate::backend::Recovery;
-use crate::monitor::{Monitor, MonitorSlot};
+use crate::monitor::MonitorSlot;
 use crate::random::Generator;
 use crate::{
     Batch, Bytes, Capabilities, ErrorKind, Fence, Key, KeyRange, KvPair, LeaseId, Limits, LockHolder, LockLayout,
@@ -62,16 +62,8 @@ impl Engine {
         self.core.now()
     }
 
-    /// Replaces the wall clock used by periodic jobs, queues and lock records.
-    #[doc(hidden)] // For the simulator.
-    pub fn set_clock(&self, clock: impl Fn() -> SystemTime + Send + Sync + 'static) {
+    pub(crate) fn set_clock(&self, clock: impl Fn() -> SystemTime + Send + Sync + 'static) {
         let _ = self.core.clock.set(Box::new(clock));
-    }
-
-    /// Sends recipe reports to `monitor` until it is dropped. Does nothing if the handle already has a monitor.
-    #[doc(hidden)] // For the wrapper `metrics`.
-    pub fn set_monitor(&self, monitor: &Arc<dyn Monitor>) {
-        self.core.monitor.fill(monitor);
     }
 
     pub(crate) fn monitor(&self) -> &Arc<MonitorSlot> {
@@ -83,10 +75,7 @@ impl Engine {
         self.core.backend.at_once().is_some()
     }
 
-    /// Calls `trace` with the event (`acquired`, `released` or `lost`), name and token whenever one of this handle's
-    /// locks changes state.
-    #[doc(hidden)] // For the timeline of the simulator.
-    pub fn trace_locks(&self, trace: impl Fn(&str, &str, Revision) + Send + Sync + 'static) {
+    pub(crate) fn trace_locks(&self, trace: impl Fn(&str, &str, Revision) + Send + Sync + 'static) {
         let _ = self.locks.trace.set(Box::new(trace));
     }
 
@@ -150,7 +139,6 @@ impl Engine {
     }
 
     /// Returns how long a keep-alive protects a job with this TTL: the TTL, or the recovery delay if that is shorter.
-    #[doc(hidden)] // For the command.
     #[must_use]
     pub fn lease_validity(&self, ttl: Duration) -> Duration {
         self.leases.held_keys.validity(ttl)
@@ -212,9 +200,7 @@ impl Engine {
         self.leases.keep_until_lost(lease, ttl, sent, on_renewal).await;
     }
 
-    /// Releases all locks of the handle, and waits until the store has confirmed that. Other leases stay.
-    #[doc(hidden)] // For `kvdb::blocking`, which ends the runtime afterwards.
-    pub async fn release_locks(&self) {
+    pub(crate) async fn release_locks(&self) {
         self.leases.release_locks().await;
     }
 

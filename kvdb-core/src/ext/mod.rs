@@ -9,8 +9,8 @@ use serde::de::DeserializeOwned;
 
 use crate::types::to_json;
 use crate::{
-    AdminReply, AdminRequest, CallOptions, Error, ErrorKind, GetOptions, IntoValue, KvPair, Kvdb, LeaseId, LockHolder,
-    Operation, Result, Revision, Snapshot, SnapshotOptions, Target,
+    AdminReply, AdminRequest, CallOptions, Error, GetOptions, IntoValue, KvPair, Kvdb, LeaseId, LockHolder, Operation,
+    Result, Revision, Snapshot, SnapshotOptions, Target,
 };
 
 pub mod builders;

@@ -58,7 +58,6 @@ pub fn names<T: DeserializeOwned>() -> &'static [&'static str] {
 }
 
 /// Reads the value of a boolean option.
-#[doc(hidden)] // For backends.
 #[must_use]
 pub fn boolean(text: &str) -> Option<bool> {
     match text.trim().to_ascii_lowercase().as_str() {
@@ -69,7 +68,6 @@ pub fn boolean(text: &str) -> Option<bool> {
 }
 
 /// Logs that two names of one option have different values. The values may be secrets, so they are left out.
-#[doc(hidden)] // For backends.
 pub fn warn_of_conflict(used: &str, ignored: &str) {
     tracing::warn!(target: "kvdb::notice", "the options `{used}` and `{ignored}` disagree, and `{used}` is used: remove one");
 }

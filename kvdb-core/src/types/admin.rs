@@ -207,7 +207,6 @@ pub enum AdminRequest {
         /// The lock's name, or `None` to list all locks in the domain.
         name: Option<String>,
         /// Whether `name` is a set of shards, whose locks are listed.
-        #[doc(hidden)]
         is_set: bool,
     },
     /// Removes a lock's holder on behalf of [`LockInspector`](crate::recipes::LockInspector). The engine handles this

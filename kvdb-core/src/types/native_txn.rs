@@ -16,6 +16,11 @@ pub struct NativeTxn {
     pub then: Vec<NativeOp>,
     /// The operations to run if any condition fails.
     pub otherwise: Vec<NativeOp>,
+    /// Whether a full store should still run the transaction, if it can make exceptions. See
+    /// [`Txn::allow_when_full`](crate::Txn::allow_when_full). Only the outermost transaction's flag counts.
+    // The file store makes no exceptions, so its protocol doesn't carry the flag.
+    #[serde(skip)]
+    pub allow_when_full: bool,
 }
 
 /// A condition that must hold for every key in a range.

@@ -99,9 +99,13 @@ pub enum TxnOp {
     DeleteAll(Span),
     /// Runs a nested transaction. If its conditions fail, the outer transaction is unaffected. Its deletions return no
     /// pairs. Requires the `NATIVE_TXN` capability.
-    #[doc(hidden)] // For the batches of a queue.
+    ///
+    /// A queue's worker sends its claims and finishes this way. A wrapper can inspect the operation, but you can't create it.
     #[non_exhaustive]
-    Nested(Box<Txn>),
+    Nested {
+        /// The nested transaction.
+        txn: Box<Txn>,
+    },
 }
 
 /// A range of keys to list or delete in a transaction.
@@ -136,7 +140,7 @@ impl TxnOp {
                 let (Span::TextPrefix(start) | Span::Range(start, _)) = span;
                 start
             }
-            Self::Nested(nested) => nested.then.first().map_or("", Self::key),
+            Self::Nested { txn } => txn.then.first().map_or("", Self::key),
         }
     }
 
@@ -144,7 +148,7 @@ impl TxnOp {
     pub(crate) fn value_bytes(&self) -> usize {
         match self {
             Self::Put { value, .. } => value.len(),
-            Self::Nested(nested) => nested.then.iter().chain(&nested.otherwise).map(Self::value_bytes).sum(),
+            Self::Nested { txn } => txn.then.iter().chain(&txn.otherwise).map(Self::value_bytes).sum(),
             _ => 0,
         }
     }
@@ -188,6 +192,10 @@ pub struct Txn {
     pub fence: Option<Fence>,
     /// A recipe's internal record, which is written atomically with the `then` branch.
     pub note: Option<Note>,
+    /// Whether a full store should still run the transaction, if it can make exceptions, as Redis can.
+    ///
+    /// A queue sets this on the small writes that move a job, so that a queue that has filled the store can still drain.
+    pub allow_when_full: bool,
 }
 
 /// An internal record that a recipe keeps in the store, hidden from applications.
@@ -263,8 +271,6 @@ pub enum TxnResult {
     /// The number of keys that were deleted in a span.
     DeletedAll(u64),
     /// The reply to [`TxnOp::Nested`].
-    #[doc(hidden)]
-    #[non_exhaustive]
     Nested(TxnReply),
 }
 

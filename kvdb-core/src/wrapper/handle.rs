@@ -337,8 +337,8 @@ impl Handle {
         self.inner.stack.load_full()
     }
 
-    /// Returns the store with its current wrappers, or `None` if one of them transforms stored data. Such a wrapper would
-    /// miss the values inside a [`TxnOp::Nested`](crate::TxnOp::Nested), because that variant is hidden from the API docs.
+    /// Returns the store with its current wrappers, or `None` if one of them transforms stored data. Such a wrapper may
+    /// overlook the values inside a [`TxnOp::Nested`](crate::TxnOp::Nested), and jobs would then run with encoded values.
     pub(crate) fn for_nested_txns(&self) -> Option<Arc<dyn Kvdb>> {
         let stack = self.inner.stack.load();
         let transforms = stack.wrappers.iter().any(|wrapper| wrapper.placement() == Placement::Transform);

@@ -40,7 +40,7 @@ fn make(options: &Options, base: &Arc<dyn Kvdb>) -> Result<Arc<dyn Wrapper>> {
     descriptions::describe();
     let recipes = Arc::new(RecipeMetrics::new(store));
     if let Some(engine) = (&**base as &dyn Any).downcast_ref::<Engine>() {
-        engine.set_monitor(&(Arc::clone(&recipes) as _));
+        kvdb_core::internal::set_monitor(engine, &(Arc::clone(&recipes) as _));
     }
     Ok(Arc::new(Metrics { store, recipes: Mutex::new(Some(recipes)) }))
 }

@@ -2,7 +2,7 @@
 
 use std::time::UNIX_EPOCH;
 
-use kvdb_core::monitor::{Monitor, Report};
+use kvdb_core::internal::{Monitor, Report};
 use kvdb_core::wrapper::Attachment;
 use metrics::{Label, counter, gauge, histogram};
 

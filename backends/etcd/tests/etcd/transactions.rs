@@ -36,14 +36,14 @@ fn set(name: &str, value: &str) -> NativeOp {
 }
 
 async fn holds(store: &dyn Backend, compares: Vec<NativeCompare>) -> bool {
-    let txn = NativeTxn { compares, then: vec![], otherwise: vec![] };
+    let txn = NativeTxn { compares, then: vec![], ..NativeTxn::default() };
     let reply = store.native_txn(&txn).await.unwrap();
     assert!(reply.results.is_empty());
     reply.succeeded
 }
 
 async fn run(store: &dyn Backend, then: Vec<NativeOp>) -> Result<NativeReply> {
-    store.native_txn(&NativeTxn { compares: vec![], then, otherwise: vec![] }).await
+    store.native_txn(&NativeTxn { then, ..NativeTxn::default() }).await
 }
 
 /// The expected results of all comparisons of `found` with `wanted`.
@@ -150,6 +150,7 @@ async fn a_branch_runs_in_order_and_returns_results_in_order() {
             NativeOp::Get { key: key("none") },
         ],
         otherwise: vec![set("wrong", "")],
+        ..NativeTxn::default()
     };
     let calls = finished(&cluster, &["Txn", "Range", "Put", "DeleteRange"]);
     let reply = store.native_txn(&txn).await.unwrap();
@@ -225,13 +226,24 @@ async fn transactions_hold_transactions() {
     write(&store, vec![delete("gone")]).await;
     let is = |name: &str, text: &str| vec![compare(single(name), Comparison::Equal, value(text))];
     let never = vec![compare(single("a"), Comparison::Equal, NativeSubject::Lease(Some(LeaseId::Text("x".into()))))];
-    let inner = NativeTxn { compares: is("a", "1"), then: vec![set("x", "yes")], otherwise: vec![set("x", "no")] };
-    let unheld = NativeTxn { compares: never, then: vec![set("y", "yes")], otherwise: vec![set("y", "no")] };
+    let inner = NativeTxn {
+        compares: is("a", "1"),
+        then: vec![set("x", "yes")],
+        otherwise: vec![set("x", "no")],
+        ..NativeTxn::default()
+    };
+    let unheld = NativeTxn {
+        compares: never,
+        then: vec![set("y", "yes")],
+        otherwise: vec![set("y", "no")],
+        ..NativeTxn::default()
+    };
     let outer = NativeTxn {
         compares: is("a", "2"),
         then: vec![],
         // Compares see the state before the whole transaction.
         otherwise: vec![set("a", "2"), NativeOp::Txn(inner), NativeOp::Txn(unheld), NativeOp::Get { key: key("x") }],
+        ..NativeTxn::default()
     };
     let reply = store.native_txn(&outer).await.unwrap();
     assert!(!reply.succeeded);
@@ -251,7 +263,7 @@ async fn transactions_that_no_server_takes_are_refused_before_it_is_asked() {
     let cluster = start();
     let store = open(&cluster).await;
     let nest = |depth: usize| {
-        let leaf = NativeTxn { compares: vec![], then: vec![set("leaf", "x")], otherwise: vec![] };
+        let leaf = NativeTxn { then: vec![set("leaf", "x")], ..NativeTxn::default() };
         (1..depth).fold(leaf, |txn, _| NativeTxn { then: vec![NativeOp::Txn(txn)], ..NativeTxn::default() })
     };
     let mut reply = store.native_txn(&nest(32)).await.unwrap();
@@ -267,13 +279,13 @@ async fn transactions_that_no_server_takes_are_refused_before_it_is_asked() {
     // Each branch alone would be small enough.
     let limit = store.limits().batch_bytes;
     let half = set("a", &"x".repeat(limit / 2));
-    let large = NativeTxn { compares: vec![], then: vec![half.clone()], otherwise: vec![half, set("b", "xx")] };
+    let large = NativeTxn { then: vec![half.clone()], otherwise: vec![half, set("b", "xx")], ..NativeTxn::default() };
     assert_eq!(kind(store.native_txn(&large).await).await, ErrorKind::TooLarge { limit });
     let twice = vec![set("a", "1"), set("a", "2")];
     assert_eq!(kind(run(&store, twice).await).await, ErrorKind::InvalidArgument);
     assert_eq!(finished(&cluster, &["Txn"]), before);
     // Only the server notices the writes of a nested transaction.
-    let nested = NativeTxn { compares: vec![], then: vec![set("a", "1")], otherwise: vec![] };
+    let nested = NativeTxn { then: vec![set("a", "1")], ..NativeTxn::default() };
     let refused = run(&store, vec![set("a", "1"), NativeOp::Txn(nested)]).await;
     assert_eq!(kind(refused).await, ErrorKind::InvalidArgument);
 }

@@ -163,8 +163,18 @@ async fn a_read_only_transaction_gives_the_sources_reply() {
         compare(KeyRange::all(), Comparison::Less, NativeSubject::Modified(newest)),
         compare(KeyRange::all(), Comparison::Less, NativeSubject::Modified(newest.next())),
     ] {
-        let nested = NativeTxn { compares: vec![compare.clone()], then: Vec::new(), otherwise: reads.clone() };
-        let txn = NativeTxn { compares: vec![compare], then: reads.clone(), otherwise: vec![NativeOp::Txn(nested)] };
+        let nested = NativeTxn {
+            compares: vec![compare.clone()],
+            then: Vec::new(),
+            otherwise: reads.clone(),
+            ..NativeTxn::default()
+        };
+        let txn = NativeTxn {
+            compares: vec![compare],
+            then: reads.clone(),
+            otherwise: vec![NativeOp::Txn(nested)],
+            ..NativeTxn::default()
+        };
         let reply = moving.copy().await.native_txn(&txn).await.unwrap();
         assert!(reply == moving.source.native_txn(&txn).await.unwrap(), "{:?}", txn.compares);
     }

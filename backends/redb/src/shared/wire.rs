@@ -17,8 +17,8 @@ use serde::{Deserialize, Serialize};
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio_util::codec::{FramedRead, FramedWrite, LengthDelimitedCodec};
 
-/// The protocol version. Existing releases reject any other version, so the messages must not change, and neither may the
-/// `kvdb_core` types in them.
+/// The protocol version. Raise it if the encoding of a message changes, including the `kvdb_core` types in it. A peer
+/// refuses an owner of another version, so all processes that share a file must then be upgraded together.
 pub(super) const VERSION: u32 = 1;
 
 /// How many bytes of a stream the owner may send ahead of its reader.
@@ -240,6 +240,7 @@ mod tests {
                 lease: LeaseChange::Keep,
                 previous: true,
             }],
+            ..NativeTxn::default()
         };
         let calls = [
             Call::Get(key.clone(), Read::default()),

@@ -6,8 +6,8 @@ use std::pin::pin;
 use std::time::Duration;
 
 use kvdb_core::Capabilities;
+use kvdb_core::internal::random::within;
 use kvdb_core::prelude::*;
-use kvdb_core::random::within;
 use kvdb_core::recipes::Queue;
 use tokio::time::{Instant, sleep, timeout};
 

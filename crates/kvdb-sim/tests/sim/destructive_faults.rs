@@ -6,7 +6,7 @@
 use std::cell::RefCell;
 
 use kvdb_core::Revision;
-use kvdb_core::random::within;
+use kvdb_core::internal::random::within;
 use kvdb_sim::{Fault, Sim};
 use tokio::time::{Instant, sleep};
 

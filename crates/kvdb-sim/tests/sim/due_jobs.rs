@@ -254,7 +254,9 @@ fn a_clock_that_is_ahead_parks_no_retry_for_longer_than_its_backoff() {
             let lead = Arc::new(AtomicU64::new(lead));
             let clock = wall_clock();
             let error = Arc::clone(&lead);
-            ahead.engine().set_clock(move || clock() + Duration::from_secs(error.load(Ordering::Relaxed)));
+            kvdb_core::internal::set_clock(&ahead, move || {
+                clock() + Duration::from_secs(error.load(Ordering::Relaxed))
+            });
             // The second time, the clock is corrected, and the same process retries the jobs.
             for next in [&kv, &ahead] {
                 fill(&kv, 20).await?;

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
+use kvdb_core::internal::random::within;
 use kvdb_core::prelude::*;
-use kvdb_core::random::within;
 use kvdb_core::recipes::{KeptLease, OnConflict, PersistentLease, PersistentLeaseOptions, PersistentState};
 use tokio::time::{Instant, sleep};
 

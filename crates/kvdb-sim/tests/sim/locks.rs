@@ -9,8 +9,8 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::try_join_all;
 use kvdb_core::LockLayout;
+use kvdb_core::internal::random::within;
 use kvdb_core::prelude::*;
-use kvdb_core::random::within;
 use kvdb_core::recipes::{
     Campaign, Election, ElectionEvent, ElectionOptions, LockInspector, LockManager, LockState, RwLock, Semaphore,
 };

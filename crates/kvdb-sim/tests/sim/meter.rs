@@ -51,7 +51,7 @@ impl Meter {
         let backend = sim.backend_with(name, &Options::new().set("recovery_delay", "0s")).unwrap();
         let counted = Counted { backend: Injected::new(backend, Arc::<Self>::clone(self)), meter: Arc::clone(self) };
         let kv = Handle::open("metered", Arc::new(counted), "", &Options::new()).unwrap();
-        kv.engine().set_clock(wall_clock());
+        kvdb_core::internal::set_clock(&kv, wall_clock());
         kv
     }
 

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use kvdb_core::internal::random::within;
 use kvdb_core::prelude::*;
-use kvdb_core::random::within;
 use kvdb_core::recipes::Transfer;
 use tokio::time::{Instant, sleep};
 

@@ -3,8 +3,8 @@
 
 use std::cell::{Cell, RefCell};
 
+use kvdb_core::internal::random::within;
 use kvdb_core::prelude::*;
-use kvdb_core::random::within;
 use kvdb_core::recipes::{Once, OnceOutcome, OnceTurn, Queue};
 use tokio::time::Instant;
 

@@ -216,7 +216,7 @@ fn a_full_store_accepts_every_transition() {
             if let Call::NativeTxn(txn) = call
                 && text.contains("Put {")
             {
-                assert!(Queue::is_worker_step(&txn), "{text:.2000}");
+                assert!(txn.allow_when_full, "{text:.2000}");
                 seen += &text;
             }
         }

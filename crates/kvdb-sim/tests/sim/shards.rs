@@ -7,8 +7,8 @@ use std::future::{pending, poll_fn};
 use std::pin::pin;
 use std::time::Duration;
 
+use kvdb_core::internal::random::within;
 use kvdb_core::prelude::*;
-use kvdb_core::random::within;
 use kvdb_core::recipes::{Shard, Shards};
 use tokio::time::{Instant, sleep, timeout};
 

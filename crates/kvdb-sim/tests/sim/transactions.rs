@@ -4,8 +4,8 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 
 use futures_util::future::join;
+use kvdb_core::internal::random::within;
 use kvdb_core::prelude::*;
-use kvdb_core::random::within;
 use tokio::time::Instant;
 
 use crate::destructive_faults::Stamp;

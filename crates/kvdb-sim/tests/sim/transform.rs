@@ -40,7 +40,7 @@ impl Wrapper for Inverter {
     }
 }
 
-/// It knows only the operations that the reference documents.
+/// It does not look inside nested transactions.
 #[derive(Debug)]
 struct Inverted(Arc<dyn Kvdb>);
 

@@ -5,8 +5,8 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use kvdb_core::internal::random::within;
 use kvdb_core::prelude::*;
-use kvdb_core::random::within;
 use kvdb_core::recipes::{Condition, Mirror, wait_for, watch_prefix};
 use tokio::time::{Instant, sleep};
 

@@ -5,8 +5,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
+use kvdb_core::internal::random::within;
 use kvdb_core::prelude::*;
-use kvdb_core::random::within;
 use kvdb_core::recipes::Queue;
 use tokio::time::{Instant, sleep, timeout};
 

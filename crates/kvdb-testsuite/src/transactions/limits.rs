@@ -130,7 +130,12 @@ pub(super) async fn native_of_the_store(ctx: Ctx) -> Proof {
         subject: NativeSubject::Created(Revision::ZERO),
     };
     let listing = NativeOp::List { range: range(&ctx, "d/", "d0"), scan: Scan::default() };
-    let txn = NativeTxn { compares: vec![nothing], then: vec![listing, whole()], otherwise: vec![set("a")] };
+    let txn = NativeTxn {
+        compares: vec![nothing],
+        then: vec![listing, whole()],
+        otherwise: vec![set("a")],
+        ..NativeTxn::default()
+    };
     let reply = store.native_txn(&txn).await?;
     ensure!(reply.succeeded && reply.results.len() == 2, "{reply:?}");
     let kv = ctx.open().await?;

@@ -28,7 +28,7 @@ fn store_at(time: &str) -> Result<Handle> {
     let kv = Handle::open("mem", Sim::like(Profile::Memory).backend("a"), "", &Options::new())?;
     let start = SystemTime::from(DateTime::parse_from_rfc3339(time).unwrap());
     let began = Instant::now();
-    kv.engine().set_clock(move || start + began.elapsed());
+    kvdb::internal::set_clock(&kv, move || start + began.elapsed());
     Ok(kv)
 }
 

@@ -27,7 +27,7 @@ impl Core {
         let fits = bytes <= limits.batch_bytes && compares.len() + otherwise.len() <= limits.batch_ops;
         fits.then(|| {
             let then = vec![NativeOp::Write(write.op.clone())];
-            let request = Request::Txn(NativeTxn { compares, then, otherwise });
+            let request = Request::Txn(NativeTxn { compares, then, otherwise, ..NativeTxn::default() });
             Attempt { request, guard: None, cancel, read: None }
         })
     }

@@ -133,7 +133,7 @@ impl Engine {
             let otherwise = vec![NativeOp::List { range: range.clone(), scan: Scan::default() }];
             let is_leased =
                 NativeCompare { range, comparison: Comparison::NotEqual, subject: NativeSubject::Lease(None) };
-            let txn = NativeTxn { compares: vec![is_leased], then: Vec::new(), otherwise };
+            let txn = NativeTxn { compares: vec![is_leased], otherwise, ..NativeTxn::default() };
             match core.run_txn(txn, None, &mut core.deadline(None)).await?.results.pop() {
                 Some(TxnResult::List(pairs)) => Ok(pairs),
                 _ => Ok(Vec::new()),

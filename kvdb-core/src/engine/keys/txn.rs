@@ -40,7 +40,7 @@ impl Core {
         }
         let then = self.lower_branch(txn.then, txn.note, leases, &compares)?;
         let otherwise = self.lower_branch(txn.otherwise, None, leases, &compares)?;
-        Ok(NativeTxn { compares, then, otherwise })
+        Ok(NativeTxn { compares, then, otherwise, allow_when_full: txn.allow_when_full })
     }
 
     fn lower_nested(&self, nested: Txn, leases: &HashMap<Duration, LeaseId>) -> Result<NativeOp> {
@@ -99,7 +99,7 @@ impl Core {
         let mut bytes: usize = compares.iter().map(compare_bytes).sum();
         let mut lowered = Vec::with_capacity(branch.len());
         for op in branch {
-            if let TxnOp::Nested(nested) = op {
+            if let TxnOp::Nested { txn: nested } = op {
                 lowered.push(self.lower_nested(*nested, leases)?);
                 continue;
             }
@@ -127,7 +127,7 @@ impl Core {
                 }
                 TxnOp::Delete { .. } => NativeOp::Write(Op::Delete { key, previous: true }),
                 TxnOp::Get { .. } => NativeOp::Get { key },
-                TxnOp::List(_) | TxnOp::DeleteAll(_) | TxnOp::Nested(_) => return Err(mismatched_reply()),
+                TxnOp::List(_) | TxnOp::DeleteAll(_) | TxnOp::Nested { .. } => return Err(mismatched_reply()),
             });
         }
         check_deleted_spans(&lowered, &written)?;
@@ -176,6 +176,7 @@ impl Core {
                     compares: are_held(fences).collect(),
                     then: vec![NativeOp::Txn(txn.clone())],
                     otherwise: Fence::each(fence).map(|fence| NativeOp::Get { key: fence.key.clone() }).collect(),
+                    allow_when_full: txn.allow_when_full,
                 };
                 let reply = self.run_natively(&fenced, deadline).await?;
                 if !reply.succeeded {

@@ -1,9 +1,7 @@
 use std::time::Duration;
 
 use super::refused;
-use crate::{
-    DeleteOptions, Error, Fence, IntoValue, KvFlags, KvPair, Kvdb, LockGuard, Precondition, Result, Revision, Target,
-};
+use crate::{DeleteOptions, Error, Fence, IntoValue, KvFlags, KvPair, Kvdb, Precondition, Result, Revision, Target};
 
 /// A builder for deleting a key, returned by [`KvdbExt::delete`](crate::KvdbExt::delete).
 ///

@@ -3,9 +3,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::refused;
-use crate::{
-    Error, Fence, IntoValue, KvFlags, KvPair, Kvdb, LeaseId, LockGuard, Precondition, PutOptions, Result, Revision,
-};
+use crate::{Error, Fence, IntoValue, KvFlags, KvPair, Kvdb, LeaseId, Precondition, PutOptions, Result, Revision};
 
 /// A builder for writing a key, returned by [`KvdbExt::put`](crate::KvdbExt::put).
 ///

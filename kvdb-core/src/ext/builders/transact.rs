@@ -4,7 +4,7 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use crate::ext::transact::transact;
-use crate::{Error, Fence, Kvdb, LockGuard, Result, Tx};
+use crate::{Error, Fence, Kvdb, Result, Tx};
 
 /// A builder for running a closure in a transaction, returned by
 /// [`KvdbExt::run_transaction`](crate::KvdbExt::run_transaction).

@@ -1,7 +1,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use crate::{CallOptions, Compare, Fence, Kvdb, LockGuard, Result, Txn, TxnOp, TxnReply};
+use crate::{CallOptions, Compare, Fence, Kvdb, Result, Txn, TxnOp, TxnReply};
 
 /// A builder for a transaction, returned by [`KvdbExt::txn`](crate::KvdbExt::txn).
 ///

@@ -274,7 +274,7 @@ impl<'a, K: Kvdb + ?Sized> Tx<'a, K> {
                 self.open()?.delete_span(span.clone(), range);
                 Ok(())
             }
-            TxnOp::Get { .. } | TxnOp::List(_) | TxnOp::Nested(_) => {
+            TxnOp::Get { .. } | TxnOp::List(_) | TxnOp::Nested { .. } => {
                 Err(Error::invalid("`write` takes only puts and deletions; read with `get` or `list`")
                     .with_key(op.key()))
             }

@@ -67,8 +67,8 @@ impl Route {
     pub(super) fn position(&self, kept: &[u8]) -> Option<Position> {
         Position::read(kept, &self.source).filter(|position| match &position.selection {
             Some(selection) => *selection == self.selection(),
-            // The writer of such a position checked for other writers' keys below `prefix`, which is not always where they wrote the
-            // copies. Trust their position only if the two directories are the same.
+            // The writer of such a position checked for other writers' keys below `prefix`, which is not always where it
+            // wrote the copies. Trust the position only if the two directories are the same.
             None => stored_directory(&self.to, &self.prefix) == stored_directory(&self.to, &self.directory()),
         })
     }

@@ -11,7 +11,9 @@ use futures_util::future::join_all;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use super::layout::{Candidate, ClaimReply, Directory, FailedAttempt, LastFailure, ParkedReply, Parking, Pause, Tries};
+use super::layout::{
+    Candidate, ClaimReply, Directory, FailedAttempt, LastFailure, Layout, ParkedReply, Parking, Pause, Tries,
+};
 use super::leases::{self, ClaimLease};
 use super::outcome::{log_if_failed, report_buried};
 use super::{Job, Queue};
@@ -168,8 +170,7 @@ async fn send(queue: &Queue, parts: Vec<Txn>) -> Vec<Result<TxnReply>> {
     let Some(store) = queue.batch_store().filter(|_| count > 1) else {
         return join_all(parts.into_iter().map(|txn| queue.kv.txn_opts(txn, CallOptions::default()))).await;
     };
-    let then = parts.into_iter().map(|part| TxnOp::Nested(Box::new(part))).collect();
-    let replies = store.txn_opts(Txn { then, ..Txn::default() }, CallOptions::default()).await;
+    let replies = store.txn_opts(Layout::batch(parts), CallOptions::default()).await;
     let mut replies = replies.map(|reply| reply.results.into_iter());
     let next = |_| match replies.as_mut().map(Iterator::next) {
         Ok(Some(TxnResult::Nested(reply))) => Ok(reply),

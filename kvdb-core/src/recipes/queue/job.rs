@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures_core::future::BoxFuture;
 
 use super::Queue;
-use super::layout::{Candidate, Directory, FailedAttempt, FinishReply, HurriedJob, Parking, Pause};
+use super::layout::{Candidate, Directory, FailedAttempt, FinishReply, HurriedJob, Layout, Parking, Pause};
 use super::leases::{self, ClaimLease};
 use super::outcome::{DROPPED, Outcome, OutcomeReporter, log_if_failed, report_buried};
 use crate::engine::for_recipes::HeldKey;
@@ -158,7 +158,10 @@ impl Job {
     /// Commits `writes`, which remove the claim from the lease. The fence lets them apply at most once, so it is safe to
     /// retry after a lost reply.
     async fn end(&self, writes: Vec<TxnOp>, outcome: Outcome<'_>) -> Result<()> {
-        let txn = Txn { then: writes, fence: Some(self.fence()), ..Txn::default() };
+        self.commit_end(Layout::move_running(self.fence(), writes), outcome).await
+    }
+
+    async fn commit_end(&self, txn: Txn, outcome: Outcome<'_>) -> Result<()> {
         let mut written = self.queue.kv.txn_opts(txn.clone(), CallOptions::default()).await;
         self.note_doubt(&written);
         if written.as_ref().is_err_and(|error| error.retry() == Retry::Ambiguous && *error != ErrorKind::Timeout) {
@@ -212,9 +215,8 @@ impl Job {
     }
 
     pub(super) async fn remove(&self, results: Vec<TxnOp>) -> Result<()> {
-        let mut writes = self.queue.layout().finish(&self.claimed.id);
-        writes.extend(results);
-        self.end(writes, Outcome::Finished).await
+        self.commit_end(self.queue.layout().finish_with(&self.claimed.id, self.fence(), results), Outcome::Finished)
+            .await
     }
 
     pub(super) async fn bury(&self, reason: &str) -> Result<()> {
@@ -267,7 +269,7 @@ impl Job {
             log_if_failed(&parked, "park", queue, id);
         } else {
             let then = queue.layout().mark_failed(id, &self.lease.kept, self.failure(reason));
-            let mark = Txn { then, fence: Some(self.fence()), ..Txn::default() };
+            let mark = Layout::move_running(self.fence(), then);
             log_if_failed(&queue.kv.txn_opts(mark, CallOptions::default()).await, "mark_failed", queue, id);
         }
         Ok(false)
@@ -438,7 +440,7 @@ impl Drop for LastTry {
         // If this fails, the next worker that finds the job dead-letters it.
         queue.kv.engine().runtime().clone().spawn(async move {
             let then = queue.layout().bury(&id, value, FailedAttempt { attempt, at: queue.now(), reason: DROPPED });
-            let burial = Txn { then, fence: Some(fence), ..Txn::default() };
+            let burial = Layout::move_running(fence, then);
             let buried = queue.kv.txn_opts(burial, CallOptions::default()).await;
             log_if_failed(&buried, "bury", &queue, &id);
             if buried.is_ok() {

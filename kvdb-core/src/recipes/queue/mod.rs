@@ -58,7 +58,7 @@ pub use self::worker::RunningJob;
 use super::supervisor::{DEFAULT_DRAIN, JobTimeout, OnFailure, RetryDelay};
 use crate::backend::{Backoff, sleep};
 use crate::types::Mutex;
-use crate::{Capabilities, Error, ErrorKind, Handle, IntoValue, Kvdb, NativeTxn, Result, TxnOp};
+use crate::{Capabilities, Error, ErrorKind, Handle, IntoValue, Kvdb, Result, TxnOp};
 
 /// How long a job stays claimed after its worker has died.
 const TTL: Duration = Duration::from_secs(16);
@@ -371,10 +371,7 @@ impl Queue {
         }
     }
 
-    /// Returns whether a claim is waiting for the store's reply, in which case exiting now may use up an attempt.
-    #[doc(hidden)] // For the command.
-    #[must_use]
-    pub fn is_claiming(&self) -> bool {
+    pub(crate) fn is_claiming(&self) -> bool {
         Arc::strong_count(&self.shared.claiming) > 1
     }
 
@@ -388,13 +385,6 @@ impl Queue {
     #[must_use]
     pub fn is_claim(key: &str) -> bool {
         layout::claimed_id(key).is_some()
-    }
-
-    /// Returns whether a worker needs this transaction to wait for a job, claim one, or end one with a small result.
-    #[doc(hidden)] // For a store that is full.
-    #[must_use]
-    pub fn is_worker_step(txn: &NativeTxn) -> bool {
-        layout::is_worker_step(txn)
     }
 
     fn layout(&self) -> Layout<'_> {

@@ -122,7 +122,7 @@ pub(super) async fn numbers_periods(ctx: Ctx) -> Proof {
 pub(super) async fn first_tick(ctx: Ctx) -> Proof {
     let replica_at = async |second: u64| {
         let kv = ctx.open().await?;
-        kv.engine().set_clock(move || UNIX_EPOCH + Duration::from_secs(second));
+        kvdb_core::internal::set_clock(&kv, move || UNIX_EPOCH + Duration::from_secs(second));
         let ticks = [3600, 7200].map(|tick| UNIX_EPOCH + Duration::from_secs(tick));
         let job = Once::new(&kv, "periodic").ttl(ctx.ttl(LONG));
         Proof::Ok(job.schedule(move |after| ticks.into_iter().find(|tick| *tick > after)))

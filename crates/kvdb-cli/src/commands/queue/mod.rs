@@ -346,7 +346,7 @@ impl Work {
         // queue. The call's timeout limits the wait for the reply.
         let last_job = poll_fn(|context| match next.as_mut().poll(context) {
             Poll::Ready(job) => Poll::Ready(Some(job)),
-            Poll::Pending if queue.is_claiming() => Poll::Pending,
+            Poll::Pending if kvdb::internal::is_claiming(queue) => Poll::Pending,
             Poll::Pending => last_look.as_mut().poll(context).map(|()| None),
         });
         match (last_job.await, signal) {

@@ -47,7 +47,7 @@ impl Scene<'_> {
         start_metrics();
         let backend = Injected::new(self.sim.backend("a"), Arc::<Troubled>::clone(&self.trouble));
         let kv = Handle::open("etcd", Arc::new(backend), "", &Options::new())?;
-        kv.engine().set_clock(clock(self.began));
+        kvdb::internal::set_clock(&kv, clock(self.began));
         let started = Started::default();
         let stop = CancellationToken::new();
         let task = tokio::spawn(run(kv, self.began, recorder.handle(), Arc::clone(&started), stop.clone()));

@@ -154,7 +154,9 @@ impl Request {
         let list = NativeOp::List { range: directory.range(), scan };
         let otherwise = Vec::from_iter(only_if_empty.then(|| list.clone()));
         let then = batch.ops.into_iter().map(NativeOp::Write).chain([list]).collect();
-        let mut txn = NativeTxn { compares, then, otherwise };
+        // A queue's workers must be able to wait for the jobs whose completion frees space.
+        let allow_when_full = self.purpose == LockPurpose::Worker;
+        let mut txn = NativeTxn { compares, then, otherwise, allow_when_full };
         if only_if_empty {
             let subject = NativeSubject::Created(Revision::ZERO);
             txn.compares.push(NativeCompare { range: directory.range(), comparison: Comparison::Equal, subject });

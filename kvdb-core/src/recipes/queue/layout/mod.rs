@@ -202,7 +202,6 @@ pub(super) fn claimed_id(key: &str) -> Option<&str> {
 #[derive(Debug)]
 pub(super) struct JobKey<'a> {
     pub(super) queue: &'a str,
-    id: &'a str,
 }
 
 impl<'a> JobKey<'a> {
@@ -211,6 +210,6 @@ impl<'a> JobKey<'a> {
         let (queue, directory) = path.rsplit_once('/')?;
         let id = JobName::parse(name)?.id;
         let has_jobs = Directory::WITH_JOBS.iter().any(|known| known.name() == directory);
-        (has_jobs && is_generated_id(id)).then_some(Self { queue, id })
+        (has_jobs && is_generated_id(id)).then_some(Self { queue })
     }
 }

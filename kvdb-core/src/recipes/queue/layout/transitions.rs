@@ -1,22 +1,20 @@
 //! The state transitions of a job. Each function builds a transaction or its writes, without contacting the store.
 //!
 //! If the job is running, the transition is fenced by its claim. If the job is waiting, the transition checks that no
-//! worker has claimed it since it was read. A full store recognises transitions by their shape, so [`is_worker_step`]
-//! must accept them all.
+//! worker has claimed it since it was read. A full store must still run transitions, or it could never drain.
 
-use std::borrow::Cow;
 use std::time::{Duration, SystemTime};
 
-use super::{
-    Candidate, Claim, Directory, FailedAttempt, HurriedJob, JobKey, JobKeys, JobName, JobState, Layout, Tries,
-    WATCH_LOCK, claimed_id,
-};
-use crate::{
-    Bytes, Compare, Fence, KvPair, Lease, LeaseId, NativeOp, NativeTxn, Op, Txn, TxnOp, TxnReply, TxnResult, txn,
-};
+use super::{Candidate, Claim, Directory, FailedAttempt, HurriedJob, JobKeys, JobName, JobState, Layout, Tries};
+use crate::{Bytes, Compare, Fence, KvPair, Lease, LeaseId, Txn, TxnOp, TxnReply, TxnResult, txn};
 
-/// The most bytes that a worker may add to a full store with one transition, not counting the job that it moves.
-const MOST_NEW_BYTES: usize = 4096;
+/// The most bytes of results that a job may add to a full store when it finishes.
+const MOST_RESULT_BYTES: usize = 4096;
+
+/// Returns an empty transition.
+fn transition() -> Txn {
+    Txn { allow_when_full: true, ..Txn::default() }
+}
 
 /// Why a job is parked.
 #[derive(Clone, Copy, Debug)]
@@ -46,14 +44,14 @@ impl Layout<'_> {
     pub(in crate::recipes::queue) fn read_parked(self, job: &Candidate) -> Txn {
         let key = |directory| self.key(directory, &job.id);
         let then = vec![txn::get(job.key(self)), txn::get(key(Directory::Tries)), txn::get(key(Directory::Claims))];
-        Txn { when: vec![txn::present(job.key(self))], then, ..Txn::default() }
+        Txn { when: vec![txn::present(job.key(self))], then, ..transition() }
     }
 
     /// Merges a claimed job's parked key into `jobs/`, where every claimed job belongs. The job's state does not change.
     pub(in crate::recipes::queue) fn merge(self, job: &Candidate, value: Bytes) -> Txn {
         let when = vec![txn::present(job.key(self)), txn::present(self.key(Directory::Claims, &job.id))];
         let then = vec![txn::delete(job.key(self)), txn::put(self.key(Directory::Jobs, &job.id), value)];
-        Txn { when, then, ..Txn::default() }
+        Txn { when, then, ..transition() }
     }
 
     /// Waiting → running. A parked job moves to `jobs/`. The reply is a [`ClaimReply`].
@@ -72,13 +70,23 @@ impl Layout<'_> {
             then.push(txn::delete(key(Directory::Reasons)));
         }
         let otherwise = vec![txn::get(key(Directory::Claims)), txn::get(key(Directory::Tries))];
-        Txn { when: self.is_waiting(job), then, otherwise, ..Txn::default() }
+        Txn { when: self.is_waiting(job), then, otherwise, ..transition() }
     }
 
     /// Applies the writes of [`Layout::park`] or [`Layout::bury`] to an unclaimed job.
     pub(in crate::recipes::queue) fn move_waiting(self, job: &Candidate, mut writes: Vec<TxnOp>) -> Txn {
         writes.extend(job.parked_keys().map(txn::delete));
-        Txn { when: self.is_waiting(job), then: writes, ..Txn::default() }
+        Txn { when: self.is_waiting(job), then: writes, ..transition() }
+    }
+
+    /// Applies the writes of a transition to the running job that `fence` belongs to.
+    pub(in crate::recipes::queue) fn move_running(fence: Fence, writes: Vec<TxnOp>) -> Txn {
+        Txn { then: writes, fence: Some(fence), ..transition() }
+    }
+
+    /// Sends transitions as the independent parts of one transaction.
+    pub(in crate::recipes::queue) fn batch(parts: Vec<Txn>) -> Txn {
+        Txn { then: parts.into_iter().map(|part| TxnOp::Nested { txn: Box::new(part) }).collect(), ..transition() }
     }
 
     /// Returns conditions that hold if the job exists and has not been claimed since its `tries` were read.
@@ -98,11 +106,20 @@ impl Layout<'_> {
             .into()
     }
 
+    /// Like [`Layout::finish`], but also writes the job's results. A full store accepts only small results.
+    pub(in crate::recipes::queue) fn finish_with(self, id: &str, fence: Fence, results: Vec<TxnOp>) -> Txn {
+        let puts = results.iter().filter(|op| matches!(op, TxnOp::Put { .. }));
+        let added: usize = puts.map(|put| put.key().len() + put.value_bytes()).sum();
+        let mut writes = self.finish(id);
+        writes.extend(results);
+        Txn { allow_when_full: added <= MOST_RESULT_BYTES, ..Self::move_running(fence, writes) }
+    }
+
     /// Like [`Layout::finish`], but for a batch, where a lost fence must not fail the other jobs. The reply is a
     /// [`FinishReply`].
     pub(in crate::recipes::queue) fn finish_in_batch(self, id: &str, fence: Fence, may_have_finished: bool) -> Txn {
         let otherwise = Vec::from_iter(may_have_finished.then(|| txn::get(self.key(Directory::Tries, id))));
-        Txn { when: vec![fence.into()], then: self.finish(id), otherwise, ..Txn::default() }
+        Txn { when: vec![fence.into()], then: self.finish(id), otherwise, ..transition() }
     }
 
     /// Running → waiting. The job keeps its position, and only its earlier `attempts` count.
@@ -122,7 +139,7 @@ impl Layout<'_> {
     /// Like [`Layout::give_back`], but for a claim that has no fence because the store's reply never arrived.
     pub(in crate::recipes::queue) fn give_back_unconfirmed(self, job: &Candidate, lease: &LeaseId) -> Txn {
         let when = vec![txn::attached(self.key(Directory::Claims, &job.id), lease)];
-        Txn { when, then: self.give_back(&job.id, job.attempts(), job.hurried(self).as_ref()), ..Txn::default() }
+        Txn { when, then: self.give_back(&job.id, job.attempts(), job.hurried(self).as_ref()), ..transition() }
     }
 
     /// Running → retrying or scheduled.
@@ -184,13 +201,13 @@ impl Layout<'_> {
         let name = JobName::format(&job.id, now, Duration::ZERO);
         let mut then = self.parked_in(directory, &job.id, &name, value, job.attempts());
         then.extend(job.parked_keys().map(txn::delete));
-        Txn { when: job.unchanged(self), then, ..Txn::default() }
+        Txn { when: job.unchanged(self), then, ..transition() }
     }
 
     /// Deletes a [`Claim::Restored`], which has no lease and would never expire.
     pub(in crate::recipes::queue) fn expire_restored(claim: &KvPair) -> Txn {
         let when = vec![txn::modified(&claim.key).eq(claim.modified_index)];
-        Txn { when, then: vec![txn::delete(&claim.key)], ..Txn::default() }
+        Txn { when, then: vec![txn::delete(&claim.key)], ..transition() }
     }
 
     /// Waiting, retrying or scheduled → gone.
@@ -198,7 +215,7 @@ impl Layout<'_> {
         let mut then = self.finish(&job.id);
         then.extend(job.parked_keys().map(txn::delete));
         then.extend(job.why.iter().filter(|_| job.dead.is_none()).map(|why| txn::delete(&why.key)));
-        Txn { when: job.unchanged(self), then, ..Txn::default() }
+        Txn { when: job.unchanged(self), then, ..transition() }
     }
 
     /// Dead → waiting. Resets the attempt count. If the job also has a live copy, only its dead copy is removed.
@@ -215,7 +232,7 @@ impl Layout<'_> {
             let name = JobName::format(&job.id, now, Duration::ZERO);
             then.push(txn::delete(key(Directory::Reasons)));
             then.extend(self.parked_in(Directory::Scheduled, &job.id, &name, value, 0));
-            return Txn { when: job.unchanged(self), then, ..Txn::default() };
+            return Txn { when: job.unchanged(self), then, ..transition() };
         }
         if state == JobState::Dead {
             then.extend([Directory::Reasons, Directory::Tries, Directory::Claims].map(key).map(txn::delete));
@@ -223,14 +240,14 @@ impl Layout<'_> {
         if job.live_copy().is_none() {
             then.push(txn::put(key(Directory::Jobs), value));
         }
-        Txn { when: job.unchanged(self), then, ..Txn::default() }
+        Txn { when: job.unchanged(self), then, ..transition() }
     }
 
     /// Dead → gone.
     pub(in crate::recipes::queue) fn discard(self, id: &str) -> Txn {
         let dead = self.key(Directory::Dead, id);
         let then = vec![txn::delete(&dead), txn::delete(self.key(Directory::Reasons, id))];
-        Txn { when: vec![txn::present(dead)], then, ..Txn::default() }
+        Txn { when: vec![txn::present(dead)], then, ..transition() }
     }
 }
 
@@ -297,59 +314,6 @@ impl FinishReply {
         let has_no_tries = matches!(reply.results.as_slice(), [TxnResult::Get(None)]);
         if reply.succeeded || has_no_tries { Self::Finished } else { Self::Lost }
     }
-}
-
-/// A put or a deletion of one key.
-struct Write<'a> {
-    key: Cow<'a, str>,
-    /// `None` for a deletion.
-    value: Option<&'a Bytes>,
-}
-
-impl<'a> Write<'a> {
-    fn of(op: &'a NativeOp) -> Option<Self> {
-        let NativeOp::Write(op) = op else { return None };
-        match op {
-            Op::Put { key, value, .. } => {
-                Some(Self { key: String::from_utf8_lossy(key.as_bytes()), value: Some(value) })
-            }
-            Op::Delete { key, .. } => Some(Self { key: String::from_utf8_lossy(key.as_bytes()), value: None }),
-            Op::DeleteRange { .. } => None,
-        }
-    }
-
-    fn is_in_watch_lock(&self) -> bool {
-        let mut before_reserved = self.key.match_indices("/_kvdb/").filter_map(|(end, _)| self.key.get(..end));
-        before_reserved.any(|lock| lock.rsplit_once('/').is_some_and(|(_, name)| name == WATCH_LOCK))
-    }
-}
-
-/// Returns whether a worker sends this transaction to wait for a job, or to make a transition with at most a small
-/// result. Every such transaction writes a watch lock key or a claim, or deletes a key of the job that it moves.
-pub(in crate::recipes::queue) fn is_worker_step(txn: &NativeTxn) -> bool {
-    let ops = match txn.then.as_slice() {
-        // A dispatcher's batch.
-        parts if txn.compares.is_empty() => {
-            let only_reads =
-                |part: &NativeTxn| part.then.iter().chain(&part.otherwise).all(|op| matches!(op, NativeOp::Get { .. }));
-            let is_step = |part: &NativeTxn| only_reads(part) || is_worker_step(part);
-            return parts.iter().all(|part| matches!(part, NativeOp::Txn(part) if is_step(part)));
-        }
-        // A fence wraps its transaction in another one.
-        [NativeOp::Txn(fenced)] if fenced.compares.is_empty() => &fenced.then,
-        ops => ops,
-    };
-    let writes: Vec<_> = ops.iter().filter_map(Write::of).collect();
-    let job_id = |key| JobKey::parse(key).map(|job| job.id);
-    let claimed = writes.iter().find_map(|write| claimed_id(&write.key));
-    let id =
-        claimed.or_else(|| writes.iter().filter(|write| write.value.is_none()).find_map(|write| job_id(&write.key)));
-    if id.is_none() && !writes.iter().any(Write::is_in_watch_lock) {
-        return false;
-    }
-    // The job's value only moves between keys, so it does not count as added.
-    let added = writes.iter().filter(|write| id.is_none() || job_id(&write.key) != id);
-    added.filter_map(|write| Some(write.key.len() + write.value?.len())).sum::<usize>() <= MOST_NEW_BYTES
 }
 
 #[cfg(test)]

@@ -1,0 +1,40 @@
+//! What kvdb's own crates need beyond the public API. Any release can change or remove these items.
+
+use std::sync::Arc;
+use std::time::SystemTime;
+
+pub use crate::monitor::{Monitor, Report};
+use crate::recipes::{Engine, Queue};
+use crate::{Handle, Revision};
+
+/// The engine's random numbers, which the simulator seeds.
+pub mod random {
+    pub use crate::random::{Generator, Seeded, seed_thread, within};
+}
+
+/// Replaces the wall clock of the handle's periodic jobs, queues and lock records.
+pub fn set_clock(kv: &Handle, clock: impl Fn() -> SystemTime + Send + Sync + 'static) {
+    kv.engine().set_clock(clock);
+}
+
+/// Sends the recipes' reports to `monitor` until it is dropped. Does nothing if the engine already has a monitor.
+pub fn set_monitor(engine: &Engine, monitor: &Arc<dyn Monitor>) {
+    engine.monitor().fill(monitor);
+}
+
+/// Calls `trace` with the event (`acquired`, `released` or `lost`), name and token whenever one of the handle's locks
+/// changes state.
+pub fn trace_locks(kv: &Handle, trace: impl Fn(&str, &str, Revision) + Send + Sync + 'static) {
+    kv.engine().trace_locks(trace);
+}
+
+/// Releases all of the handle's locks, and waits for the store to confirm it. Other leases stay.
+pub async fn release_locks(kv: &Handle) {
+    kv.engine().release_locks().await;
+}
+
+/// Returns whether a claim is waiting for the store's reply, in which case exiting now may use up an attempt.
+#[must_use]
+pub fn is_claiming(queue: &Queue) -> bool {
+    queue.is_claiming()
+}
