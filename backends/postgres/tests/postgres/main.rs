@@ -11,7 +11,6 @@ mod current_sql;
 mod deployments;
 mod dns;
 mod dropped_database;
-mod equivalence;
 mod errors;
 mod gateways;
 mod hidden_sessions;

@@ -8,21 +8,18 @@ use super::*;
 
 const MINUTE: u64 = 60;
 const HOUR: u64 = 60 * MINUTE;
-pub(super) const START: u64 = 1_800_000_000;
+const START: u64 = 1_800_000_000;
 
 /// A server whose scripts see a clock that only the test moves. All times are in seconds.
-pub(super) struct Clocked {
-    pub(super) server: Server,
+struct Clocked {
+    server: Server,
     /// A proxy that replaces `TIME` in scripts.
-    pub(super) endpoint: String,
+    endpoint: String,
 }
 
 impl Clocked {
     fn start() -> Self {
-        Self::of(Server::start(&[]))
-    }
-
-    pub(super) fn of(server: Server) -> Self {
+        let server = Server::start(&[]);
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let endpoint = listener.local_addr().unwrap().to_string();
         let target = server.endpoint.clone();
@@ -52,7 +49,7 @@ impl Clocked {
 }
 
 /// Makes a script read the time from the keys `seconds` and `microseconds`.
-pub(super) fn with_test_clock(script: &str) -> String {
+fn with_test_clock(script: &str) -> String {
     script.replace("call('TIME')", "call('MGET', 'seconds', 'microseconds')")
 }
 

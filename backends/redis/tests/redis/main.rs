@@ -7,7 +7,6 @@
 
 mod clocks;
 mod deployments;
-mod equivalence;
 mod hosted_servers;
 mod lagging_watches;
 mod logins;

@@ -320,3 +320,24 @@ async fn nested_transactions_with_too_many_writes_fail_without_a_change() {
     store.native_txn(&txn(largest)).await.unwrap();
     assert_eq!(read(&store, "0/0").await.unwrap().unwrap(), "new");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: redis; run: gate"]
+async fn a_lease_has_up_to_2_mib_of_keys_and_values() {
+    let server = Server::start(&[]);
+    let store = open(&server.endpoint, &plain()).await.unwrap();
+    let (lease, _) = store.grant(LONG).await.unwrap();
+    let put = async |key: &str, bytes: usize| {
+        let value = vec![7; bytes - key.len()].into();
+        let put = Op::Put { key: key.into(), value, lease: Some(lease.clone()), previous: false };
+        store.commit(&Batch { guards: Vec::new(), ops: vec![put] }).await
+    };
+    for key in ["a", "b", "c"] {
+        put(key, 512 * KIB).await.unwrap();
+    }
+    let error = put("d", 512 * KIB + 1).await.unwrap_err();
+    assert_eq!(*error.kind(), ErrorKind::TooLarge { limit: 2048 * KIB });
+    assert_says(&error, "use several leases");
+    assert_eq!(read(&store, "d").await.unwrap(), None);
+    put("d", 512 * KIB).await.unwrap();
+}
