@@ -5,7 +5,7 @@
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, PoisonError, RwLock, Weak};
+use std::sync::{Arc, Weak};
 
 use kvdb_core::{ErrorKind, Result, Secret};
 use kvdb_net::{Call, Credential};
@@ -18,9 +18,6 @@ use crate::client::reply;
 pub(crate) struct Login {
     name: String,
     password: Credential,
-    /// The accepted spellings of the current password. New znodes grant access to all of them, because released kvdb
-    /// versions and other programs each use only one.
-    owners: RwLock<Vec<Secret>>,
     state: Mutex<State>,
     /// Incremented whenever a session gains an identity.
     changes: AtomicUsize,
@@ -34,20 +31,16 @@ struct State {
 
 impl Login {
     pub(crate) fn new(name: &str, password: &Secret, file: Option<PathBuf>) -> Self {
-        let password = Credential::new(password.clone(), file);
-        let passwords = password.spellings();
         Self {
             name: name.to_owned(),
-            password,
-            owners: RwLock::new(passwords.clone()),
-            state: Mutex::new(State { passwords, sessions: Vec::new() }),
+            password: Credential::new(password.clone(), file),
+            state: Mutex::new(State { passwords: vec![password.clone()], sessions: Vec::new() }),
             changes: AtomicUsize::new(0),
         }
     }
 
     pub(crate) fn acl(&self) -> Vec<Acl> {
-        let owners = self.owners.read().unwrap_or_else(PoisonError::into_inner);
-        owners.iter().flat_map(|password| acl::of(Some((&self.name, password)))).collect()
+        acl::of(Some((&self.name, &self.password.current())))
     }
 
     /// Opens a session with all identities.
@@ -71,13 +64,10 @@ impl Login {
     async fn renew(&self) -> Result<()> {
         let State { passwords, sessions } = &mut *self.state.lock().await;
         if self.password.reload(&self.password.current()) {
-            let owners = self.password.spellings();
-            for password in &owners {
-                if !passwords.contains(password) {
-                    passwords.push(password.clone());
-                }
+            let password = self.password.current();
+            if !passwords.contains(&password) {
+                passwords.push(password);
             }
-            *self.owners.write().unwrap_or_else(PoisonError::into_inner) = owners;
         }
         for (session, known) in sessions {
             let Some(client) = session.upgrade().filter(|client| client.state() == SessionState::SyncConnected) else {

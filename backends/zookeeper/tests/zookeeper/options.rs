@@ -116,21 +116,24 @@ async fn values_grow_with_max_request_bytes() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs: zookeeper; run: gate"]
-async fn a_password_file_with_a_byte_order_mark_shares_its_znodes_with_a_release() {
+async fn znodes_of_a_password_with_a_byte_order_mark_are_denied_to_its_file_until_zkcli_hands_them_over() {
+    /// The output of `printf me:example | openssl sha1 -binary | base64`.
+    const DIGEST: &str = "SHSkah9/drV5szcCy2+xgoICqWE=";
+    let me = || Options::new().set("username", "me");
+    let directory = prefix();
+    let key = Key::from(format!("{directory}old/k"));
+    let with_mark = connect(server(), me().password(&Secret::new("\u{feff}example"))).await.unwrap();
+    drop(written(&*with_mark, vec![], put(&key, "1")).await);
+
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(&file, "\u{feff}example\r\n").unwrap();
-    let me = || Options::new().set("username", "me");
     let store = connect(server(), me().set("password_file", file.path().display())).await.unwrap();
-    // A release sends the mark; a person in zkCli does not.
-    for password in ["\u{feff}example", "example"] {
-        let other = connect(server(), me().password(&Secret::new(password))).await.unwrap();
-        let prefix = prefix();
-        let [theirs, ours] = ["theirs", "ours"].map(|name| Key::from(format!("{prefix}{name}")));
-        drop(written(&*other, vec![], put(&theirs, "1")).await);
-        drop(written(&*store, vec![], put(&ours, "2")).await);
-        assert_eq!(get(&*store, &theirs).await.unwrap().value, "1");
-        assert_eq!(get(&*other, &ours).await.unwrap().value, "2");
-    }
+    assert_eq!(kind(store.get(&key, &Read::default())).await, ErrorKind::PermissionDenied);
+
+    let hand_over = format!("setAcl -R /{} digest:me:{DIGEST}:cdrwa", directory.trim_end_matches('/'));
+    server().cli(&["addauth digest me:\u{feff}example", "addauth digest me:example", &hand_over]).unwrap();
+    assert_eq!(get(&*store, &key).await.unwrap().value, "1");
+    drop(written(&*store, vec![], put(&format!("{directory}old/new").into(), "2")).await);
 }
 
 mod deployments {

@@ -68,6 +68,7 @@ impl Cluster {
     pub fn cli(&self, commands: &[&str]) -> io::Result<String> {
         let java = Java::find("zookeeper")?;
         let mut shell = Command::new(java.binary)
+            .arg("-Dfile.encoding=UTF-8")
             .args(["-Xmx64m", "-XX:TieredStopAtLevel=1", "-Dorg.slf4j.simpleLogger.defaultLogLevel=off", "-cp"])
             .arg(java.class_path)
             .args(["org.apache.zookeeper.ZooKeeperMain", "-waitforconnection", "-server"])
