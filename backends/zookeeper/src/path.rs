@@ -3,9 +3,8 @@
 //!
 //! This module defines the storage format, so what it returns for a key must never change.
 
-use std::fmt::Write as _;
-
 use kvdb_core::Key;
+use percent_encoding::{percent_decode_str, percent_encode_byte};
 
 /// The number of generation nodes per top-level directory.
 const GENERATIONS: u64 = 64;
@@ -148,9 +147,7 @@ fn push_encoded(path: &mut String, bytes: &[u8]) {
 }
 
 fn push_escaped(path: &mut String, bytes: &[u8]) {
-    for byte in bytes {
-        let _ = write!(path, "%{byte:02X}");
-    }
+    path.extend(bytes.iter().copied().map(percent_encode_byte));
 }
 
 /// Whether a character is stored unchanged. Characters of our own format, and those that ZooKeeper refuses, are
@@ -159,20 +156,12 @@ fn is_plain(char: char) -> bool {
     !matches!(char, '%' | '=' | '/' | '\0'..='\u{1f}' | '\u{7f}'..='\u{9f}' | '\u{d7ff}'..='\u{f8ff}' | '\u{fff0}'..)
 }
 
+/// Returns `None` if a `%` begins no escape.
 fn push_decoded(bytes: &mut Vec<u8>, segment: &str) -> Option<()> {
-    let mut rest = segment.as_bytes();
-    while let Some((first, tail)) = rest.split_first() {
-        rest = tail;
-        if *first != b'%' {
-            bytes.push(*first);
-            continue;
-        }
-        let (digits, tail) = rest.split_at_checked(2)?;
-        let digits = std::str::from_utf8(digits).ok()?;
-        bytes.push(u8::from_str_radix(digits, 16).ok()?);
-        rest = tail;
-    }
-    Some(())
+    let start = bytes.len();
+    bytes.extend(percent_decode_str(segment));
+    // Each escape shortens the segment by two bytes, and the decoder keeps any other `%`.
+    (bytes.len() - start + 2 * segment.matches('%').count() == segment.len()).then_some(())
 }
 
 #[cfg(test)]
@@ -217,6 +206,10 @@ mod tests {
         }
         assert_eq!(prefix("/"), Some(vec![]));
         assert_eq!(prefix("/a%3D/%"), Some(b"a=//".to_vec()));
+        assert_eq!(prefix("/%41%3d"), Some(b"A=/".to_vec()));
+        for directory in ["/100%", "/%4", "/%zz", "/%%41"] {
+            assert_eq!(prefix(directory), None, "{directory}");
+        }
         assert_eq!((parent("/a/b="), parent("/a="), parent("/")), ("/a", "/", "/"));
         assert_eq!((child("/", "a"), child("/a", "b=")), ("/a".to_owned(), "/a/b=".to_owned()));
     }

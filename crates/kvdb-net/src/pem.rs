@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::Read as _;
 use std::path::Path;
 
-use kvdb_core::{Result, Secret};
+use kvdb_core::{Result, text};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -17,10 +17,10 @@ use crate::x509::Certificate;
 /// The maximum file size. Debian's CA bundle is about 200 KiB, but revocation lists can be larger.
 const MAX_BYTES: u64 = 64 << 20;
 
-/// Returns the text of the PEM file that `option` names. It may be UTF-8 or UTF-16, and have byte order marks.
+/// Returns the text of the PEM file that `option` names. It may be UTF-8, or UTF-16 with a byte order mark.
 ///
 /// # Errors
-/// `InvalidConfig` if the file cannot be read or has more than 64 MiB.
+/// `InvalidConfig` if the file cannot be read, is not text or has more than 64 MiB.
 pub fn read_pem(option: &str, path: &Path) -> Result<String> {
     let unreadable = |error| invalid(format!("`{option}`: cannot read `{}`: {error}", shown(path)));
     let mut bytes = Vec::new();
@@ -28,10 +28,15 @@ pub fn read_pem(option: &str, path: &Path) -> Result<String> {
     if bytes.len() as u64 > MAX_BYTES {
         return Err(invalid(format!("`{option}`: `{}` has more than 64 MiB: name a PEM file", shown(path))));
     }
-    // Comments between the blocks can have any encoding.
-    let text = Secret::from_reader(&*bytes).unwrap_or_else(|_| Secret::new(String::from_utf8_lossy(&bytes)));
+    let text = text::decode(&bytes).map_err(|error| {
+        invalid(format!(
+            "`{option}`: `{}` is not a PEM file: {error}. Convert a binary certificate with `openssl x509 -inform der -in \
+             FILE -out new.crt`, or a binary key with `openssl pkey -in FILE -out new.key`",
+            shown(path)
+        ))
+    })?;
     // Concatenated files may each have a byte order mark, which would hide the PEM block that follows it.
-    Ok(text.reveal().replace('\u{feff}', "\n") + "\n")
+    Ok(text.replace('\u{feff}', "\n") + "\n")
 }
 
 /// Returns the certificates in a file, or an error if there are none.
@@ -41,8 +46,7 @@ pub(crate) fn certificates(option: &str, path: &Path) -> Result<Vec<CertificateD
         .map_err(|_| invalid(format!("`{option}`: `{}` is not a PEM file", shown(path))))?;
     if found.is_empty() {
         return Err(invalid(format!(
-            "`{option}`: `{}` has no certificate (-----BEGIN CERTIFICATE-----); convert a binary one with `openssl x509 \
-             -inform der -in FILE -out new.crt`",
+            "`{option}`: `{}` has no certificate (-----BEGIN CERTIFICATE-----); name a PEM file that has one",
             shown(path)
         )));
     }
@@ -53,8 +57,8 @@ pub(crate) fn certificates(option: &str, path: &Path) -> Result<Vec<CertificateD
 fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>> {
     PrivateKeyDer::from_pem_slice(read_pem("cert_key_file", path)?.as_bytes()).map_err(|_| {
         invalid(format!(
-            "`cert_key_file`: `{}` has no unencrypted private key (-----BEGIN PRIVATE KEY-----); convert an encrypted or \
-             binary one with `openssl pkey -in FILE -out new.key`",
+            "`cert_key_file`: `{}` has no unencrypted private key (-----BEGIN PRIVATE KEY-----); convert an encrypted \
+             one with `openssl pkey -in FILE -out new.key`",
             shown(path)
         ))
     })

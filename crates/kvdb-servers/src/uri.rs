@@ -2,7 +2,11 @@
 
 use crate::certs::Certs;
 use crate::tls::Tls;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use std::path::Path;
+
+/// The characters that are escaped in the value of an option.
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~').remove(b'/');
 
 /// `kind://host:port,..?option=value&..` for a cluster with these endpoints.
 pub(crate) fn uri(kind: &str, endpoints: &[String], options: &[(&str, String)]) -> String {
@@ -14,7 +18,7 @@ pub(crate) fn uri(kind: &str, endpoints: &[String], options: &[(&str, String)]) 
     let mut uri = format!("{kind}{transport}://{}", hosts.join(","));
     for (index, (name, value)) in options.iter().enumerate() {
         uri.push(if index == 0 { '?' } else { '&' });
-        uri.push_str(&format!("{name}={}", encode(value)));
+        uri.push_str(&format!("{name}={}", utf8_percent_encode(value, ESCAPED)));
     }
     uri
 }
@@ -30,19 +34,6 @@ pub(crate) fn tls_options(tls: Tls, certs: Option<&Certs>) -> Vec<(&'static str,
         options.push(("cert_key_file", text(&client.key)));
     }
     options
-}
-
-fn encode(text: &str) -> String {
-    let mut encoded = String::new();
-    for byte in text.bytes() {
-        match byte {
-            b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' | b'/' => {
-                encoded.push(char::from(byte))
-            }
-            _ => encoded.push_str(&format!("%{byte:02X}")),
-        }
-    }
-    encoded
 }
 
 #[cfg(test)]

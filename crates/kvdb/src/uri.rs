@@ -2,11 +2,12 @@
 //!
 //! This does not use the crate `url`, because it refuses a URI with several hosts.
 
-use std::fmt::{self, Write as _};
+use std::fmt;
 
 use kvdb_core::options::is_secret;
 use kvdb_core::registry::{Conventions, UriPath, UriScheme};
 use kvdb_core::{Error, ErrorKind, Options, Result};
+use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
 use crate::{linked, uri_hints};
 
@@ -369,20 +370,13 @@ fn is_scheme(text: &str) -> bool {
 
 /// Decodes percent-encoded bytes.
 fn decode(text: &str) -> Result<String> {
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.bytes();
-    while let Some(byte) = rest.next() {
-        if byte != b'%' {
-            bytes.push(byte);
-            continue;
-        }
-        let digit = |byte: Option<u8>| byte.and_then(|byte| char::from(byte).to_digit(16));
-        let (Some(high), Some(low)) = (digit(rest.next()), digit(rest.next())) else {
-            return Err(invalid("two hexadecimal digits must follow `%` in a URI; write `%25` for a percent sign"));
-        };
-        bytes.extend(u8::try_from(high * 16 + low));
+    // The decoder would keep a `%` that begins no escape.
+    let is_escape = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
+    if !text.split('%').skip(1).all(is_escape) {
+        return Err(invalid("two hexadecimal digits must follow `%` in a URI; write `%25` for a percent sign"));
     }
-    String::from_utf8(bytes).map_err(|_| invalid("a store URI decodes to bytes that are not UTF-8"))
+    let decoded = percent_decode_str(text).decode_utf8();
+    decoded.map(String::from).map_err(|_| invalid("a store URI decodes to bytes that are not UTF-8"))
 }
 
 /// Percent-encodes what has a meaning in a URI or cannot be seen.
@@ -390,9 +384,7 @@ fn encode(text: &str) -> String {
     let mut encoded = String::with_capacity(text.len());
     for char in text.chars() {
         if char.is_control() || char.is_whitespace() || "%?&=@".contains(char) {
-            for byte in char.encode_utf8(&mut [0; 4]).bytes() {
-                let _ = write!(encoded, "%{byte:02X}");
-            }
+            encoded.extend(utf8_percent_encode(char.encode_utf8(&mut [0; 4]), NON_ALPHANUMERIC));
         } else {
             encoded.push(char);
         }

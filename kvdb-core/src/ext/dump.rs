@@ -12,7 +12,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use crate::types::in_json::{from_base64, to_base64};
 use crate::{
-    Bytes, Error, ErrorKind, KvAction, KvPair, Kvdb, LeaseId, ListOptions, Result, Revision, Target, key_text,
+    Bytes, Error, ErrorKind, KvAction, KvPair, Kvdb, LeaseId, ListOptions, Result, Revision, Target, key_text, text,
 };
 
 /// The value of `format` in each dump.
@@ -187,7 +187,7 @@ pub(crate) fn serialize_for_go(pairs: Vec<KvPair>) -> Result<Vec<u8>> {
 /// Returns `Serialization` if the dump is corrupt, is truncated or uses a newer format, or if a pair has an unknown
 /// field instead of `Value`.
 pub fn deserialize(dump: &[u8]) -> Result<Vec<KvPair>> {
-    let dump = dump.strip_prefix(BYTE_ORDER_MARK).unwrap_or(dump);
+    let dump = text::without_mark(dump);
     let mut pairs = Vec::new();
     let is_own = dump.trim_ascii_start().starts_with(b"{");
     let revision = read(serde_json::Deserializer::from_slice(dump), is_own, &mut |pair| pairs.push(pair));
@@ -215,10 +215,9 @@ pub fn deserialize_from(dump: impl Read, mut each: impl FnMut(KvPair)) -> Result
     let failed = |source| invalid_dump("the dump cannot be read").with_source(source);
     let mut dump = BufReader::new(dump);
     let mut head = Vec::new();
-    dump.by_ref().take(BYTE_ORDER_MARK.len() as u64).read_to_end(&mut head).map_err(failed)?;
-    if head == BYTE_ORDER_MARK {
-        head.clear();
-    }
+    // No character of UTF-8 is longer than this, so the head includes any byte order mark.
+    dump.by_ref().take(4).read_to_end(&mut head).map_err(failed)?;
+    let mut head = text::without_mark(&head).to_vec();
     while head.iter().next_back().is_none_or(u8::is_ascii_whitespace) {
         let Some(byte) = dump.fill_buf().map_err(failed)?.first().copied() else { break };
         head.push(byte);
@@ -228,9 +227,6 @@ pub fn deserialize_from(dump: impl Read, mut each: impl FnMut(KvPair)) -> Result
     let dump = BufReader::new(head.as_slice().chain(dump));
     read(serde_json::Deserializer::from_reader(dump), is_own, &mut each).map(drop)
 }
-
-/// Some Windows editors add this to the start of a file.
-const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
 /// Parses a dump in kvdb's format if `is_own` is set, and in portworx/kvdb's format otherwise. Returns the revision in the
 /// header, or zero for portworx/kvdb's format, which has no header.

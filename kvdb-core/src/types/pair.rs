@@ -111,7 +111,7 @@ impl KvPair {
         }
     }
 
-    /// Decodes the value as JSON, ignoring the UTF-8 byte order mark that some Windows editors add.
+    /// Decodes the value as JSON. It may begin with a byte order mark, in UTF-8 or UTF-16, as files from Windows do.
     ///
     /// # Errors
     /// Returns [`ErrorKind::Serialization`] if the value is not valid JSON or does not match `T`. The error identifies
@@ -137,13 +137,9 @@ impl KvPair {
 
 /// Decodes a value as JSON. `key` is used only in errors.
 pub(crate) fn from_json<T: DeserializeOwned>(value: &[u8], key: &str) -> Result<T> {
-    if let [0xff, 0xfe, ..] | [0xfe, 0xff, ..] = value {
-        let message = "not JSON: the value begins with the byte order mark of UTF-16; store it as UTF-8";
-        return Err(Error::new(ErrorKind::Serialization, message).with_key(key));
-    }
-    let value = value.strip_prefix("\u{feff}".as_bytes()).unwrap_or(value);
-    serde_json::from_slice(value)
-        .map_err(|error| Error::new(ErrorKind::Serialization, mismatch::<T>(value, &error)).with_key(key))
+    let invalid = |message: String| Error::new(ErrorKind::Serialization, message).with_key(key);
+    let json = crate::text::decode(value).map_err(|error| invalid(format!("not JSON: {error}")))?;
+    serde_json::from_str(&json).map_err(|error| invalid(mismatch::<T>(json.as_bytes(), &error)))
 }
 
 /// Adds `text` and `json` methods to a type. `$value` is the field to decode, and `$name` is the field that errors use as

@@ -3,7 +3,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
-use crate::{Error, ErrorKind, Result};
+use crate::{Error, ErrorKind, Result, text};
 
 /// The maximum size of a secret's file, so that reading a device or the wrong file cannot exhaust memory.
 const MAX_BYTES: u64 = 1 << 20;
@@ -29,7 +29,7 @@ impl Secret {
     /// Reads a password or token from a file, as [`Secret::from_reader`] does.
     ///
     /// # Errors
-    /// Returns [`ErrorKind::InvalidConfig`] if the file cannot be read, is not valid UTF-8 or UTF-16, or exceeds 1 MiB.
+    /// Returns [`ErrorKind::InvalidConfig`] if the file cannot be read, is not text, or exceeds 1 MiB.
     pub fn from_file(path: impl AsRef<Path>) -> Result<Self> {
         File::open(&path).and_then(Self::from_reader).map_err(|error| {
             let path = path.as_ref().to_string_lossy();
@@ -38,7 +38,7 @@ impl Secret {
         })
     }
 
-    /// Reads a password or token encoded as UTF-8 or UTF-16.
+    /// Reads a password or token encoded as UTF-8, or as UTF-16 with a byte order mark.
     ///
     /// A leading byte order mark is ignored, as are trailing line breaks and blank lines. Spaces on the same line as
     /// the secret are treated as part of it.
@@ -50,16 +50,16 @@ impl Secret {
     /// ```
     ///
     /// # Errors
-    /// Returns any I/O error that occurs while reading `source`. Fails with `InvalidData` if the input is not valid
-    /// UTF-8 or UTF-16, or as soon as more than 1 MiB has been read.
+    /// Returns any I/O error that occurs while reading `source`. Fails with `InvalidData` if the input is malformed
+    /// or contains a NUL, or as soon as more than 1 MiB has been read.
     pub fn from_reader(source: impl Read) -> io::Result<Self> {
-        let invalid = |message| io::Error::new(io::ErrorKind::InvalidData, message);
+        let invalid = |message: String| io::Error::new(io::ErrorKind::InvalidData, message);
         let mut bytes = Vec::new();
         if source.take(MAX_BYTES + 1).read_to_end(&mut bytes)? as u64 > MAX_BYTES {
-            return Err(invalid("it has more than 1 MiB, which is too much for a secret"));
+            return Err(invalid("it has more than 1 MiB, which is too much for a secret".to_owned()));
         }
-        let text = decode(bytes).ok_or_else(|| invalid("it is not text; save it as UTF-8"))?;
-        Ok(Self::new(without_blank_end(text.trim_start_matches('\u{feff}'))))
+        let text = text::decode(&bytes).map_err(|error| invalid(error.to_string()))?;
+        Ok(Self::new(without_blank_end(&text)))
     }
 
     /// Returns the secret in plain text.
@@ -73,21 +73,6 @@ impl fmt::Debug for Secret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Secret(..)")
     }
-}
-
-/// Decodes UTF-8 or UTF-16. Without a byte order mark, UTF-16 is recognised if every second byte is zero.
-fn decode(bytes: Vec<u8>) -> Option<String> {
-    let (pairs, rest) = bytes.as_chunks::<2>();
-    let unit = match pairs.first() {
-        Some([0xff, 0xfe]) => u16::from_le_bytes,
-        Some([0xfe, 0xff]) => u16::from_be_bytes,
-        Some(_) if rest.is_empty() && pairs.iter().all(|pair| matches!(pair, [1..=255, 0])) => u16::from_le_bytes,
-        Some(_) if rest.is_empty() && pairs.iter().all(|pair| matches!(pair, [0, 1..=255])) => u16::from_be_bytes,
-        _ => return String::from_utf8(bytes).ok(),
-    };
-    let text = char::decode_utf16(pairs.iter().copied().map(unit)).collect::<Result<String, _>>().ok()?;
-    // UTF-32 starts with the same byte order mark, but yields NUL characters when it is decoded as UTF-16.
-    (rest.is_empty() && !text.contains('\0')).then_some(text)
 }
 
 /// Removes trailing line breaks and blank lines, but keeps the trailing spaces of the last non-blank line.

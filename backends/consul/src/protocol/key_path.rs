@@ -1,10 +1,10 @@
 //! Keys in URL paths: which keys can be in a path, how they are encoded, and which prefix covers a range.
 
 use std::borrow::Cow;
-use std::fmt::Write;
 use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
 
 use kvdb_core::{Key, KeyRange, key_text};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 /// Consul's name for a key: the key itself if it is UTF-8, as nearly all keys are. JSON cannot hold other bytes, so
 /// such keys are encoded by [`key_text`].
@@ -26,16 +26,8 @@ pub(crate) fn key(name: String) -> Key {
 
 /// Percent-encodes every byte of a key except slashes and RFC 3986's unreserved characters.
 pub(crate) fn encoded(key: &str) -> String {
-    let mut path = String::with_capacity(key.len());
-    for byte in key.bytes() {
-        if byte.is_ascii_alphanumeric() || b"-_.~/".contains(&byte) {
-            path.push(char::from(byte));
-        } else {
-            // Writing to a string cannot fail.
-            let _ = write!(path, "%{byte:02X}");
-        }
-    }
-    path
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~').remove(b'/');
+    utf8_percent_encode(key, ESCAPED).to_string()
 }
 
 /// Returns the longest leading part of a key or prefix that can appear in a URL path.

@@ -1,5 +1,6 @@
 use clap::Args;
 use kvdb::Retry;
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use serde_json::json;
 
 use super::Run;
@@ -8,6 +9,9 @@ use crate::failure::{Failure, error_json};
 use crate::layout::wrap;
 use crate::output::print_error;
 use crate::store::{self, Context, MissingFile};
+
+/// The characters that are escaped in the path of a store's URI.
+const ESCAPED: &AsciiSet = &CONTROLS.add(b'%').add(b'?');
 
 /// Check what a store promises, on a new file or on --store
 #[derive(Debug, Args)]
@@ -36,7 +40,7 @@ impl Run for Demo {
                 .tempdir()
                 .map_err(|error| Failure::Io("cannot create a directory for the demo".to_owned(), error))?;
             let path = directory.path().join("demo.redb");
-            format!("redb:{}", path.to_string_lossy().replace('%', "%25").replace('?', "%3F"))
+            format!("redb:{}", utf8_percent_encode(&path.to_string_lossy(), ESCAPED))
         };
         if !context.out.is_json() {
             context.out.line(&wrap(&format!("kvdb demo on {}", store::parse(&uri)?), 2))?;

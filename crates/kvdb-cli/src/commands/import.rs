@@ -36,7 +36,8 @@ and TTLs are not restored: the keys become permanent, or --skip-leased leaves th
 one transaction. If one fails, earlier ones stay written, and the same command writes the rest.
 
 Dumps of kvdb, portworx/kvdb, Consul, etcdctl and etcd v2 are recognized by their content. JSON, YAML, TOML, env files and \
-Java's properties are recognized by their names. All may be gzipped or in UTF-16. Nothing is imported from a file that has an error.
+Java's properties are recognized by their names. All may be gzipped, or in UTF-16 with a byte order mark. \
+Nothing is imported from a file that has an error.
 
 In a directory, `.git` and the `..` entries of a ConfigMap are left out without --all. Links to files inside it are followed; others need --follow-links. A file named `.value` is the value of \
 the key that has the name of its directory. Empty directories are ignored. Files that cannot be keys are listed on stderr, \

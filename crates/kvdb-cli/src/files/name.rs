@@ -5,6 +5,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Component, Path, PathBuf};
 
 use kvdb::{Limits, key_text};
+use percent_encoding::{percent_decode, percent_encode_byte};
 
 use super::VALUE_FILE;
 
@@ -69,8 +70,7 @@ fn names_of(segment: &[u8]) -> Vec<PathBuf> {
     let mut text = Vec::with_capacity(segment.len());
     for byte in segment {
         match byte {
-            0 => text.extend_from_slice(b"%00"),
-            b'%' => text.extend_from_slice(b"%25"),
+            0 | b'%' => text.extend(percent_encode_byte(*byte).bytes()),
             byte => text.push(*byte),
         }
     }
@@ -85,16 +85,7 @@ fn encoded_segment(names: &[&[u8]]) -> Option<(Vec<u8>, usize)> {
     let used = starts.clone().count() + 1;
     let mut text = starts.collect::<Vec<_>>().concat();
     text.extend_from_slice(names.get(used - 1)?.strip_prefix(ENCODED)?);
-    let (mut segment, mut rest) = (Vec::with_capacity(text.len()), text.as_slice());
-    while let Some((first, tail)) = rest.split_first() {
-        let (byte, tail) = match (first, tail.split_at_checked(2)) {
-            (b'%', Some((b"00", tail))) => (0, tail),
-            (b'%', Some((b"25", tail))) => (b'%', tail),
-            _ => (*first, tail),
-        };
-        segment.push(byte);
-        rest = tail;
-    }
+    let segment: Vec<u8> = percent_decode(&text).collect();
     let same = names_of(&segment).iter().map(|name| name.as_os_str().as_bytes()).eq(names.get(..used)?.iter().copied());
     same.then_some((segment, used))
 }
@@ -178,7 +169,9 @@ mod tests {
 
     #[test]
     fn file_names_that_are_not_encoded_are_keys_unchanged() {
-        for name in [".key=a", ".key+a/b", ".key=%41", ".keys", "a/.value/b", "100%25"] {
+        for name in
+            [".key=a", ".key+a/b", ".key=%41", ".key=%2E", ".key=%00%2F", ".key=%00%", ".keys", "a/.value/b", "100%25"]
+        {
             assert_eq!(key_of(Path::new(name)).as_deref(), Ok(name));
         }
     }

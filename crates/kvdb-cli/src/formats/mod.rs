@@ -32,6 +32,7 @@ use base64::engine::general_purpose::STANDARD;
 use clap::ValueEnum;
 use kvdb::prelude::*;
 use kvdb::recipes;
+use kvdb::text::{self, NotText};
 
 pub(crate) use self::export::{Writer, each_page};
 use self::keys::Keys;
@@ -143,11 +144,14 @@ pub(crate) fn read(path: &Path, options: &Options, notes: &mut Vec<String>, each
             }
             _ => {}
         }
-        let (text, is_latin1) = input.text(format.or(by_name) == Some(Format::Properties))?;
-        let text = text.trim_start_matches('\u{feff}');
-        let format = detect::format(text, format, by_name)?;
-        limits.check(format, text)?;
-        let mut content = parse(format, text, options)?;
+        let bytes = input.bytes()?;
+        let decoded = text::decode(&bytes);
+        let is_latin1 =
+            format.or(by_name) == Some(Format::Properties) && matches!(decoded, Err(NotText::NotUtf8 { .. }));
+        let text = if is_latin1 { bytes.iter().copied().map(char::from).collect() } else { decoded? };
+        let format = detect::format(&text, format, by_name)?;
+        limits.check(format, &text)?;
+        let mut content = parse(format, &text, options)?;
         if is_latin1 {
             content.notes.push(format!("{name} is not UTF-8, so it was read as ISO 8859-1, as Java reads it"));
         }
@@ -174,11 +178,8 @@ pub(crate) fn read(path: &Path, options: &Options, notes: &mut Vec<String>, each
     })
 }
 
+/// `text` must not contain a NUL, which the YAML parser would take for the end of the file.
 fn parse(format: Format, text: &str, options: &Options) -> Result<Content, String> {
-    // The YAML parser would take a NUL for the end of the file, and drop the rest.
-    if let Some(at) = text.find('\0') {
-        return Err(format!("line {} has a NUL byte, so the file is binary or corrupt", line_at(text, at)));
-    }
     if options.document.is_some_and(|number| number > 1) && format != Format::Yaml {
         return Err("only YAML has several documents; leave out --document".to_owned());
     }
@@ -226,6 +227,12 @@ enum Problem {
     Io(io::Error),
     TooLarge(String),
     Invalid(String),
+}
+
+impl From<NotText> for Problem {
+    fn from(error: NotText) -> Self {
+        Self::Invalid(error.to_string())
+    }
 }
 
 impl From<String> for Problem {

@@ -7,6 +7,7 @@ use std::path::Path;
 
 use flate2::read::MultiGzDecoder;
 use indicatif::HumanCount;
+use kvdb::text;
 
 use super::{Format, Problem, Sink, detect};
 use crate::input;
@@ -141,7 +142,7 @@ pub(super) fn open(
     }
     let document = match format {
         Some(format) => format.is_document(),
-        None if may_be_dump(&head) => false,
+        None if may_be_dump(&head)? => false,
         None if by_name.is_some() => true,
         None => return Err(detect::unknown().into()),
     };
@@ -161,9 +162,8 @@ impl Input {
         self.limit_to(self.limits.file_bytes(true))
     }
 
-    /// Returns `false` for UTF-16, which is detected by the NUL byte in the first character of any JSON text.
     pub(super) fn is_utf8(&self) -> bool {
-        !self.head.contains(&0)
+        text::is_utf8(&self.head)
     }
 
     /// Returns the start of a large text, for the detection of its format; `None` for a small file.
@@ -175,20 +175,14 @@ impl Input {
         if read.map_err(|error| failed(self.packed, error))? as u64 != LARGE_BYTES {
             return Ok(None);
         }
-        // Removing the byte order mark and the NUL bytes turns the ASCII characters of UTF-16 into UTF-8.
-        let head = String::from_utf8_lossy(without_mark(&self.head)).replace('\0', "");
-        Ok(Some(head.trim_start_matches(char::REPLACEMENT_CHARACTER).to_owned()))
+        Ok(Some(text::preview(&self.head)?.into_owned()))
     }
 
-    /// Returns the whole text, and whether it is in ISO 8859-1. That is only tried if `may_be_latin1` is set.
-    pub(super) fn text(self, may_be_latin1: bool) -> Result<(String, bool), Problem> {
+    /// Reads the whole file.
+    pub(super) fn bytes(self) -> Result<Vec<u8>, Problem> {
         let Self { head, rest, packed, limit, .. } = self;
         let bytes = input::read_at_most(Cursor::new(head).chain(rest), limit).map_err(|error| failed(packed, error))?;
-        let bytes = bytes.ok_or_else(|| beyond(packed, limit))?;
-        if may_be_latin1 && !bytes.contains(&0) && str::from_utf8(&bytes).is_err() {
-            return Ok((bytes.into_iter().map(char::from).collect(), true));
-        }
-        Ok((input::text(bytes)?, false))
+        bytes.ok_or_else(|| beyond(packed, limit))
     }
 
     /// Lets `parse` read a large text and pass its pairs to `each`, as long as both are within the limits.
@@ -200,7 +194,7 @@ impl Input {
         let Self { head, rest, packed, limits, limit, .. } = self;
         let keys = Cell::new(0);
         let entry_bytes = Cell::new(0);
-        let from = without_mark(&head).chain(rest);
+        let from = text::without_mark(&head).chain(rest);
         let mut from =
             Limited { from, packed, limits, limit, bytes: 0, keys: &keys, entry_bytes: &entry_bytes, problem: None };
         let parsed = parse(&mut from, &mut |key, value, is_leased| {
@@ -244,10 +238,6 @@ impl<R: Read> Read for Limited<'_, R> {
     }
 }
 
-fn without_mark(text: &[u8]) -> &[u8] {
-    text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text)
-}
-
 fn failed(packed: bool, error: io::Error) -> Problem {
     if packed && error.raw_os_error().is_none() && error.kind() != io::ErrorKind::OutOfMemory {
         return Problem::Invalid(format!("its gzip data is corrupt or truncated: {error}"));
@@ -265,9 +255,7 @@ fn head_of(reader: impl Read) -> io::Result<Vec<u8>> {
     Ok(head)
 }
 
-/// Whether the first character, in UTF-8 or UTF-16, can begin a dump. A short file is left to the full detection.
-fn may_be_dump(head: &[u8]) -> bool {
-    const MARKS: &[u8] = b"\0\xef\xbb\xbf\xfe\xff";
-    let first = head.iter().find(|byte| !byte.is_ascii_whitespace() && !MARKS.contains(byte));
-    matches!(first, Some(b'{' | b'[')) || (head.len() as u64) < HEAD_BYTES
+/// Whether the first character can begin a dump. A short file is left to the full detection.
+fn may_be_dump(head: &[u8]) -> Result<bool, Problem> {
+    Ok(text::preview(head)?.trim_start().starts_with(['{', '[']) || (head.len() as u64) < HEAD_BYTES)
 }

@@ -5,6 +5,9 @@ use std::process::Command;
 use std::sync::LazyLock;
 use std::time::Duration;
 
+use procfs_core::FromRead as _;
+use procfs_core::process::Stat;
+
 /// The variable that all of a command's processes inherit. It lists the marks of all enclosing jobs, innermost last.
 pub(super) const VARIABLE: &str = "KVDB_JOB";
 
@@ -12,8 +15,8 @@ pub(super) const VARIABLE: &str = "KVDB_JOB";
 const START_POLL: Duration = Duration::from_millis(1);
 const START_POLLS: usize = 1000;
 
-/// The `stat` line of kvdb itself, which shows which fields this system fills in.
-static OWN_STAT: LazyLock<String> = LazyLock::new(|| read_stat("/proc/self").unwrap_or_default());
+/// Whether this system fills in `startcode`. In gVisor it is always 0, even for kvdb itself.
+static SHOWS_CODE: LazyLock<bool> = LazyLock::new(|| read_stat("/proc/self").is_none_or(|own| own.startcode != 0));
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Process {
@@ -67,7 +70,7 @@ pub(super) fn read(pid: i32, mark: &str) -> Process {
 fn read_thread(pid: i32, directory: &str, mark: &str) -> Process {
     let variables = std::fs::read(format!("{directory}/environ"));
     // Read `stat` after `environ`, because it shows whether an `exec` or an exit truncated the variables.
-    let process = read_stat(directory).and_then(|stat| parse(pid, &stat, &OWN_STAT));
+    let process = read_stat(directory).map(|stat| from_stat(pid, &stat, *SHOWS_CODE));
     let mut process = process.unwrap_or(Process { pid, state: State::Ended, ..Process::default() });
     let Ok(variables) = variables else { return process };
     if process.state == State::Running && variables.len() < process.environment {
@@ -81,41 +84,34 @@ fn read_thread(pid: i32, directory: &str, mark: &str) -> Process {
 
 /// Reads a process's status without checking for a mark. Linux only.
 pub(super) fn stat(pid: i32) -> Option<Process> {
-    parse(pid, &read_stat(&format!("/proc/{pid}"))?, &OWN_STAT)
+    read_stat(&format!("/proc/{pid}")).map(|stat| from_stat(pid, &stat, *SHOWS_CODE))
 }
 
-fn read_stat(directory: &str) -> Option<String> {
-    let stat = std::fs::read(format!("{directory}/stat")).ok()?;
-    // The name of the process can contain anything, even half a character.
-    Some(String::from_utf8_lossy(&stat).into_owned())
+fn read_stat(directory: &str) -> Option<Stat> {
+    Stat::from_file(format!("{directory}/stat")).ok()
 }
 
-/// Returns a function that looks up the fields after the parenthesized name by their numbers in `proc_pid_stat(5)`.
-fn fields<'a>(stat: &'a str) -> impl Fn(usize) -> Option<&'a str> {
-    let fields: Vec<&str> = stat.rsplit_once(") ").unwrap_or_default().1.split_whitespace().collect();
-    move |number| fields.get(number - 3).copied()
-}
-
-/// Parses the `stat` line of a process. `own_stat` is kvdb's own line.
-fn parse(pid: i32, stat: &str, own_stat: &str) -> Option<Process> {
-    let field = fields(stat);
-    let number = |index: usize| field(index).and_then(|text| text.parse::<usize>().ok()).unwrap_or(0);
-    let mut process = process(pid, field(3)?, field(4)?, field(5)?)?;
-    process.environment = number(51).saturating_sub(number(50));
-    process.threads = number(20);
-    let has_memory = field(23) != Some("0");
-    // `startcode` is 0 during `exec`. In gVisor it is always 0, even for kvdb itself, and means nothing.
-    let lacks_code = field(26) == Some("0") && fields(own_stat)(26) != Some("0");
-    // A process in `exec` is running or waiting for the disk.
-    let is_active = matches!(field(3), Some("R" | "D"));
-    process.state = match process.state {
+fn from_stat(pid: i32, stat: &Stat, shows_code: bool) -> Process {
+    let threads = usize::try_from(stat.num_threads).unwrap_or(0);
+    let environment = stat.env_end.unwrap_or(0).saturating_sub(stat.env_start.unwrap_or(0));
+    let state = match stat.state {
         // The state is that of the main thread, which can exit while the others keep working.
-        State::Ended if process.threads > 1 => State::Exiting,
-        State::Running if !has_memory => State::Exiting,
-        State::Running if is_active && lacks_code => State::Starting,
-        state => state,
+        'Z' | 'X' if threads > 1 => State::Exiting,
+        'Z' | 'X' => State::Ended,
+        _ if stat.vsize == 0 => State::Exiting,
+        // A process in `exec` is running or waiting for the disk, and has no code yet.
+        'R' | 'D' if shows_code && stat.startcode == 0 => State::Starting,
+        _ => State::Running,
     };
-    Some(process)
+    Process {
+        pid,
+        parent: stat.ppid,
+        group: stat.pgrp,
+        state,
+        is_marked: false,
+        environment: usize::try_from(environment).unwrap_or(0),
+        threads,
+    }
 }
 
 /// Waits up to about a second for a process to leave the `Starting` state. Returns whether it did.
@@ -160,9 +156,9 @@ fn process(pid: i32, state: &str, parent: &str, group: &str) -> Option<Process> 
 mod tests {
     use super::*;
 
-    /// The `stat` line of a running process, up to the field after `startcode`.
-    fn running(startcode: u64) -> String {
-        format!("7 (job) R 1 7 7 0 -1 0 0 0 0 0 0 0 0 0 20 0 1 0 0 11059200 304 18446744073709551615 {startcode} 0")
+    fn running(startcode: u64) -> Stat {
+        let start = "7 (job) R 1 7 7 0 -1 0 0 0 0 0 0 0 0 0 20 0 1 0 0 11059200 304 18446744073709551615";
+        Stat::from_read(format!("{start} {startcode}{}", " 0".repeat(26)).as_bytes()).unwrap()
     }
 
     #[test]
@@ -176,9 +172,9 @@ mod tests {
     fn a_process_without_code_is_starting_only_if_the_system_shows_the_code_of_kvdb() {
         let with_code = running(0x40_0000);
         let without_code = running(0);
-        let state = |stat, own_stat| parse(7, stat, own_stat).unwrap().state;
-        assert_eq!(state(&with_code, &with_code), State::Running);
-        assert_eq!(state(&without_code, &with_code), State::Starting);
-        assert_eq!(state(&without_code, &without_code), State::Running, "as in gVisor");
+        let state = |stat, shows_code| from_stat(7, stat, shows_code).state;
+        assert_eq!(state(&with_code, true), State::Running);
+        assert_eq!(state(&without_code, true), State::Starting);
+        assert_eq!(state(&without_code, false), State::Running, "as in gVisor");
     }
 }

@@ -106,11 +106,24 @@ fn a_byte_order_mark_utf16_and_gzip_change_nothing() {
     for (name, text) in [("dump", DUMP), ("app.YML.gz", yaml)] {
         let marked = format!("\u{feff}{text}");
         let little: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
-        let big: Vec<u8> = text.encode_utf16().flat_map(u16::to_be_bytes).collect();
+        let big: Vec<u8> = marked.encode_utf16().flat_map(u16::to_be_bytes).collect();
         let (start, end) = text.split_at(9);
         for content in [gzip(&little), little, big, marked.into_bytes(), [gzip(start), gzip(end)].concat()] {
             imports(name, content, &[], "app/name=Zürich;app/port=80");
         }
+    }
+}
+
+#[test]
+fn an_encoding_is_never_guessed_and_malformed_text_is_never_replaced() {
+    for (name, text) in [("dump", DUMP), ("a.env", "A=Zürich\n"), ("a.properties", "a=Zürich\n")] {
+        for unit in [u16::to_le_bytes, u16::to_be_bytes] {
+            let unmarked: Vec<u8> = text.encode_utf16().flat_map(unit).collect();
+            refuses(name, unmarked, &[], "UTF-16 without a byte order mark");
+        }
+    }
+    for malformed in [&b"\xef\xbb\xbfa=1\nb=Z\xfcrich"[..], b"\xff\xfe\n\0a\0=\0\0\xd8", b"\xff\xfe\n\0a\0=\0b"] {
+        refuses("a.properties", malformed, &[], "line 2 is not in the encoding of the byte order mark");
     }
 }
 
@@ -228,7 +241,7 @@ fn endless_input_is_refused() {
     let kvdb = Kvdb::new();
     for (line, flags, cause) in [
         ("y\n", [].as_slice(), "not a dump"),
-        ("\0\0", &[], "not a dump"),
+        ("\0\0", &[], "binary data"),
         ("y\n", &["--format", "yaml", "--max-size", "1"], "limit of 1 MB"),
         ("[\n", &["--max-size", "1"], "limit of 1 MB"),
     ] {

@@ -175,7 +175,7 @@ async fn pem_files_from_windows_are_read_also_when_they_are_joined() {
     let encodings: [fn(String) -> Vec<u8>; 3] = [
         String::into_bytes,
         |text| text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
-        |text| [b"issuer: Z\xfcrich\r\n", text.as_bytes()].concat(),
+        |text| format!("issuer: Zürich\r\n{text}").into_bytes(),
     ];
     for encode in encodings {
         let save = |name: &str, parts: &[&str]| {
@@ -192,6 +192,21 @@ async fn pem_files_from_windows_are_read_also_when_they_are_joined() {
         for server in ["self", "cured"] {
             assert_eq!(USUAL.refusal(server, options.client_config().unwrap()).await, None, "{server}");
         }
+    }
+}
+
+#[test]
+fn a_pem_file_that_is_not_text_is_refused_with_the_next_step() {
+    let pem = fs::read_to_string(crt("ca")).unwrap();
+    for (bytes, cause) in [
+        ([b"issuer: Z\xfcrich\n", pem.as_bytes()].concat(), "line 1: expected UTF-8"),
+        (pem.encode_utf16().flat_map(u16::to_le_bytes).collect(), "UTF-16 without a byte order mark"),
+        (CertificateDer::from_pem_file(crt("ca")).unwrap().to_vec(), "openssl x509 -inform der"),
+    ] {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, bytes).unwrap();
+        let error = TlsOptions { ca_file: Some(file.path()), ..Default::default() }.client_config().unwrap_err();
+        assert!(error.to_string().contains(cause), "{error}");
     }
 }
 

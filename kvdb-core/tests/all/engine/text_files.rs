@@ -21,12 +21,13 @@ fn utf16(text: &str, bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
 fn a_secret_is_the_same_in_every_encoding_and_with_every_end() {
     for secret in ["example", " two words ", "Zürich", "first\nsecond", "x"] {
         for end in ["", "\n", "\r\n", "\r", "\n\n", "\r\n\r\n", "\n \t\n", "\n "] {
-            for mark in ["", "\u{feff}"] {
-                let text = format!("{mark}{secret}{end}");
-                for bytes in [text.clone().into_bytes(), utf16(&text, u16::to_le_bytes), utf16(&text, u16::to_be_bytes)]
-                {
-                    assert_eq!(read(&bytes), secret, "{bytes:x?}");
-                }
+            let plain = format!("{secret}{end}");
+            let marked = format!("\u{feff}{plain}");
+            let twice = format!("\u{feff}{marked}");
+            let little = utf16(&marked, u16::to_le_bytes);
+            let big = utf16(&marked, u16::to_be_bytes);
+            for bytes in [plain.into_bytes(), marked.into_bytes(), twice.into_bytes(), little, big] {
+                assert_eq!(read(&bytes), secret, "{bytes:x?}");
             }
         }
     }
@@ -39,6 +40,16 @@ fn a_secret_that_is_not_text_is_refused_and_not_shown() {
     for bytes in [&b"canary\xfc"[..], b"\xff\xfec\0a", b"\xff\xfe\0\xd8", b"\xff\xfe\0\0c\0\0\0"] {
         let error = Secret::from_reader(bytes).unwrap_err();
         assert!(error.to_string().contains("UTF-8") && !format!("{error:?}").contains("canary"), "{error:?}");
+    }
+}
+
+#[test]
+fn a_secret_in_utf16_without_a_byte_order_mark_is_refused() {
+    for secret in ["x", "example", "Zürich", "密码\r\n"] {
+        for bytes in [utf16(secret, u16::to_le_bytes), utf16(secret, u16::to_be_bytes)] {
+            let error = Secret::from_reader(bytes.as_slice()).unwrap_err();
+            assert!(error.to_string().contains("UTF-16 without a byte order mark"), "{error}");
+        }
     }
 }
 
@@ -60,6 +71,7 @@ async fn typed_reads_skip_a_byte_order_mark_and_the_value_keeps_it() {
     assert_eq!(kv.get_value::<Config>("c").await.unwrap(), Some(expected.clone()));
     assert_eq!(*kv.live_value::<Config>("c").await.unwrap().borrow(), expected);
     assert_eq!(kv.get("c").await.unwrap().unwrap().value, VALUE);
-    let error = KvPair::new("c", utf16(VALUE, u16::to_le_bytes)).json::<Config>().unwrap_err();
-    assert!(error.to_string().contains("byte order mark of UTF-16"), "{error}");
+    assert_eq!(KvPair::new("c", utf16(VALUE, u16::to_le_bytes)).json::<Config>().unwrap(), expected);
+    let error = KvPair::new("c", utf16("{}", u16::to_le_bytes)).json::<Config>().unwrap_err();
+    assert!(error.to_string().contains("UTF-16 without a byte order mark"), "{error}");
 }
