@@ -12,6 +12,11 @@ pub mod random {
     pub use crate::random::{Generator, Seeded, seed_thread, within};
 }
 
+/// Turns bytes into text.
+pub mod text {
+    pub use crate::text::{NotText, decode, is_utf8, preview, without_mark};
+}
+
 /// Replaces the wall clock of the handle's periodic jobs, queues and lock records.
 pub fn set_clock(kv: &Handle, clock: impl Fn() -> SystemTime + Send + Sync + 'static) {
     kv.engine().set_clock(clock);

@@ -19,7 +19,7 @@ pub mod prelude;
 mod process;
 mod random;
 pub mod recipes;
-pub mod text;
+mod text;
 pub mod txn;
 mod types;
 pub mod wrapper;

@@ -132,7 +132,7 @@ async fn edit(path: &Path, old: &[u8], context: &Context) -> Result<Vec<u8>, Fai
 }
 
 fn parse_json(text: &[u8]) -> serde_json::Result<&RawValue> {
-    serde_json::from_slice(kvdb::text::without_mark(text))
+    serde_json::from_slice(kvdb::internal::text::without_mark(text))
 }
 
 async fn wants_to_edit_again() -> Result<bool, Failure> {

@@ -30,9 +30,9 @@ use std::path::Path;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::ValueEnum;
+use kvdb::internal::text::{self, NotText};
 use kvdb::prelude::*;
 use kvdb::recipes;
-use kvdb::text::{self, NotText};
 
 pub(crate) use self::export::{Writer, each_page};
 use self::keys::Keys;

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use flate2::read::MultiGzDecoder;
 use indicatif::HumanCount;
-use kvdb::text;
+use kvdb::internal::text;
 
 use super::{Format, Problem, Sink, detect};
 use crate::input;

@@ -86,7 +86,7 @@ fn read() -> Result<Transaction, Failure> {
         || Failure::Usage(format!("the input has more than {} MiB, the limit of a transaction", MOST_BYTES >> 20));
     let bytes = input::read_at_most(std::io::stdin().lock(), MOST_BYTES).map_err(cannot_read)?.ok_or_else(too_long)?;
     let mut form = Form::default();
-    kvdb::text::decode(&bytes)
+    kvdb::internal::text::decode(&bytes)
         .map_err(|error| error.to_string())
         .and_then(|text| text.lines().try_for_each(|line| form.line(line.as_bytes())))
         .map_err(wrong_syntax)?;
