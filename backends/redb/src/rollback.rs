@@ -1,8 +1,7 @@
-//! Detects a stale journal after a downgrade to a release that has no journal support.
+//! Detects a stale journal: one whose file was later written by a program that ignores journals.
 //!
-//! If a killed process leaves a journal behind, release c81492b treats it as free pages and leaves its header intact. That
-//! release then commits to the file, and may overwrite or truncate the journal. Replaying the journal would undo those
-//! commits.
+//! If a killed process leaves a journal behind, such a program treats it as free pages and leaves its header intact. It then
+//! commits to the file, and may overwrite or truncate the journal. Replaying the journal would undo those commits.
 //!
 //! We detect this from redb's header, which records the database's length and its last two commits:
 //! <https://docs.rs/crate/redb/4.4.0/source/src/tree_store/page_store/header.rs>.
@@ -22,7 +21,8 @@ impl<'a> Header<'a> {
         u64::try_from(page * (1 + regions * (head + data) + last_region)).ok()
     }
 
-    /// Whether the file was closed, or its last commit had two phases. Only c81492b writes keys in such commits.
+    /// Whether the file was closed, or its last commit had two phases. Only a program that ignores the journal writes keys
+    /// in such commits.
     fn is_settled(self) -> bool {
         const RECOVERY_REQUIRED: u8 = 2;
         const TWO_PHASE_COMMIT: u8 = 4;
@@ -48,8 +48,8 @@ impl<'a> Header<'a> {
     /// records.
     ///
     /// A process that uses the journal is at most one commit ahead of or behind its records, so one of the header's two
-    /// commits appears in them. c81492b replaces both commits when it opens the file: one repairs the database, and the
-    /// other increments the open count.
+    /// commits appears in them. A program that ignores the journal replaces both commits when it opens the file: one
+    /// repairs the database, and the other increments the open count.
     pub(crate) fn has_overtaken(self, recorded: &[Vec<u8>]) -> Result<bool, Refusal> {
         let recorded = || recorded.iter().map(|header| Header(header));
         if recorded().flat_map(Header::commits).any(|known| self.commits().any(|commit| commit == known)) {

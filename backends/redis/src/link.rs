@@ -24,7 +24,7 @@ pub(crate) struct Link {
     pub(crate) epoch: String,
     /// The recovery delay that the store has recorded.
     pub(crate) recorded_delay: Duration,
-    /// The revision at which the store was created. Zero if it does not exist, or if a release up to 0.1.6 created it.
+    /// The revision at which the store was created. Zero if it does not exist, or if its header has no `created` field.
     pub(crate) created: u64,
     /// The hashes of the two variants of the script.
     growing: String,
