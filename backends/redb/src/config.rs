@@ -12,9 +12,8 @@ use serde::Deserialize;
 #[serde(rename_all = "lowercase")]
 pub enum Durability {
     /// Acknowledge a write once it is on disk. One sync per write is enough, because page checksums reveal incomplete
-    /// writes after a crash. `fast` is an older alias for this value.
+    /// writes after a crash.
     #[default]
-    #[serde(alias = "fast")]
     Full,
     /// Acknowledge a write once it is in memory. A process or machine crash loses about the last second of writes, and at
     /// most 1,024 transactions.

@@ -15,7 +15,6 @@ use crate::{each, test};
 
 pub(crate) fn tests() -> Vec<Trial> {
     let mut tests = vec![
-        test("durability=fast means full [redb]", fast),
         test("a file without its end is refused and unchanged [redb]", cut_short),
         test("a file with a damaged journal is refused and unchanged [redb]", damaged_journal),
         test("a rollback that missed the journal's writes is refused and unchanged [redb]", || {
@@ -34,15 +33,6 @@ pub(crate) fn tests() -> Vec<Trial> {
     tests.extend(each("dump.json", "is imported whole [redb]", dump));
     tests.extend(each("export.tar", "is imported whole [redb]", directory));
     tests
-}
-
-fn fast() {
-    let name = "0.1.0-c81492b/closed.redb";
-    let mut store = Store::in_file(&bytes(name));
-    store.uri.push_str("?durability=fast");
-    store.assert_whole(name);
-    let config: kvdb_redb::RedbConfig = kvdb::Options::new().set("durability", "fast").backend_config().unwrap();
-    assert_eq!(config.durability, kvdb_redb::Durability::Full);
 }
 
 fn dead_job() {
