@@ -12,12 +12,13 @@ use kvdb_core::{
     AdminReply, AdminRequest, Backend, Batch, Capabilities, Feed, Fetched, Guard, Key, KeyRange, LeaseId, Limits, Op,
     Options, Outcome, Page, Read, Result, Scan, WatchSpec,
 };
+use kvdb_net::invalid;
 use tokio::sync::Semaphore;
 
 use crate::client::Client;
 use crate::client::api::Item;
 use crate::client::budget::OWN_QUERIES;
-use crate::config::{ConsulConfig, Settings};
+use crate::config::ConsulConfig;
 use crate::protocol::marker::Depth;
 use crate::protocol::sizes::Sizes;
 use crate::state::key_cache::KeyCache;
@@ -55,20 +56,35 @@ pub static FACTORY: BackendFactory = BackendFactory {
 kvdb_core::inventory::submit! { Registration(&FACTORY) }
 
 async fn connect(endpoints: Vec<String>, options: Options) -> Result<Arc<dyn Backend>> {
-    let config = Settings::read(&options)?;
-    let backend = ConsulBackend::open_with(&endpoints, &config).await?;
+    let config = ConsulConfig::read(&options)?;
+    let backend = ConsulBackend::start(&endpoints, &config).await?;
     backend.0.gate.observe(&options);
+    Ok(with_batching(backend, &config))
+}
+
+impl ConsulConfig {
+    /// Opens a backend with these options, for [`Handle::open`](kvdb_core::Handle::open).
+    ///
+    /// # Errors
+    /// Same as [`ConsulBackend::open`], except that `batch` is allowed.
+    pub async fn open(&self, endpoints: &[String]) -> Result<Arc<dyn Backend>> {
+        Ok(with_batching(ConsulBackend::start(endpoints, &self.read_password_file()?).await?, self))
+    }
+}
+
+/// Applies the `batch` option.
+fn with_batching(backend: ConsulBackend, config: &ConsulConfig) -> Arc<dyn Backend> {
     if !config.batch {
-        return Ok(Arc::new(backend));
+        return Arc::new(backend);
     }
     let shared = Arc::clone(&backend.0);
-    Ok(kvdb_net::batched(Arc::new(backend), config.sizes.max_txn_ops, move |key, fetched| {
+    kvdb_net::batched(Arc::new(backend), config.max_txn_ops, move |key, fetched| {
         shared.queries.sightings.note(&KeyRange::single(key.clone()), fetched.revision, fetched.entry.as_slice());
-    }))
+    })
 }
 
 async fn version(endpoint: String, options: Options) -> Result<String> {
-    let config = Settings::read(&options)?;
+    let config = ConsulConfig::read(&options)?;
     let endpoints: Vec<String> = Some(endpoint).filter(|endpoint| !endpoint.is_empty()).into_iter().collect();
     admin::version(&Client::new(&config, &endpoints)?, kvdb_net::timeout(&options, DEFAULT_TIMEOUT)?).await
 }
@@ -86,12 +102,18 @@ impl ConsulBackend {
     /// bounds. Opening succeeds even if no agent is reachable; the first call then fails.
     ///
     /// # Errors
-    /// Returns `InvalidConfig` before connecting if an option or endpoint is invalid.
+    /// Returns `InvalidConfig` before connecting if an option or endpoint is invalid, or if `batch` is on, which needs
+    /// [`ConsulConfig::open`].
     pub async fn open(endpoints: &[String], config: &ConsulConfig) -> Result<Self> {
-        Self::open_with(endpoints, &Settings::from(config)).await
+        if config.batch {
+            return Err(invalid(
+                "a `ConsulBackend` does not batch calls: use `ConsulConfig::open`, or turn off `batch`",
+            ));
+        }
+        Self::start(endpoints, &config.read_password_file()?).await
     }
 
-    async fn open_with(endpoints: &[String], config: &Settings) -> Result<Self> {
+    async fn start(endpoints: &[String], config: &ConsulConfig) -> Result<Self> {
         let client = Client::new(config, endpoints)?;
         // If this fails, the bounds are taken from the first rejected grant.
         let bounds =

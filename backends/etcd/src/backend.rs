@@ -58,8 +58,23 @@ kvdb_core::inventory::submit! { Registration(&FACTORY) }
 
 async fn connect(endpoints: Vec<String>, options: Options) -> Result<Arc<dyn Backend>> {
     let config = EtcdConfig::read(&options)?;
-    let backend = Arc::new(EtcdBackend::connect(&endpoints, &config).await?);
-    Ok(if config.batch { kvdb_net::batched(backend, config.max_txn_ops, |_, _| ()) } else { backend })
+    Ok(with_batching(EtcdBackend::start(&endpoints, &config).await?, &config))
+}
+
+impl EtcdConfig {
+    /// Opens a backend with these options, for [`Handle::open`](kvdb_core::Handle::open).
+    ///
+    /// # Errors
+    /// Same as [`EtcdBackend::connect`], except that `batch` is allowed.
+    pub async fn open(&self, endpoints: &[String]) -> Result<Arc<dyn Backend>> {
+        Ok(with_batching(EtcdBackend::start(endpoints, &self.read_password_file()?).await?, self))
+    }
+}
+
+/// Applies the `batch` option.
+fn with_batching(backend: EtcdBackend, config: &EtcdConfig) -> Arc<dyn Backend> {
+    let backend = Arc::new(backend);
+    if config.batch { kvdb_net::batched(backend, config.max_txn_ops, |_, _| ()) } else { backend }
 }
 
 /// The upper bound for the `watch_progress_interval` option.
@@ -115,9 +130,18 @@ impl EtcdBackend {
     /// Connects to a cluster. Without endpoints, connects to the local server.
     ///
     /// # Errors
-    /// Returns `InvalidConfig` if an endpoint or option is invalid. If a user is configured, logging in can also fail
-    /// with `Unauthenticated` or `Unavailable`.
+    /// Returns `InvalidConfig` if an endpoint or option is invalid, or if `batch` is on, which needs [`EtcdConfig::open`].
+    /// If a user is configured, logging in can also fail with `Unauthenticated` or `Unavailable`.
     pub async fn connect(endpoints: &[String], config: &EtcdConfig) -> Result<Self> {
+        if config.batch {
+            return Err(kvdb_net::invalid(
+                "an `EtcdBackend` does not batch calls: use `EtcdConfig::open`, or turn off `batch`",
+            ));
+        }
+        Self::start(endpoints, &config.read_password_file()?).await
+    }
+
+    async fn start(endpoints: &[String], config: &EtcdConfig) -> Result<Self> {
         let client = Client::connect(endpoints, config).await?;
         let shared = Shared {
             client: RwLock::new(Some(Arc::new(client))),

@@ -18,6 +18,9 @@ use crate::failover::Failover;
 use crate::login::Login;
 use crate::router::Router;
 
+/// The upper bound for the `timeout` of a login, so that computing its deadline cannot overflow.
+const TIMEOUT_MAX: Duration = Duration::from_secs(366 * 24 * 3600);
+
 /// etcd's port for clients.
 const PORT: u16 = 2379;
 
@@ -163,7 +166,7 @@ impl Access {
         let user = kvdb_net::user(config.username.as_deref(), config.password.as_ref())?;
         let user = user
             .map(|(name, password)| Login::new(name, Credential::new(password.clone(), config.password_file.clone())));
-        Ok((Self { tls, connection, user, timeout: config.timeout }, parsed))
+        Ok((Self { tls, connection, user, timeout: config.timeout.min(TIMEOUT_MAX) }, parsed))
     }
 
     fn endpoints(&self, endpoints: &[String]) -> Result<Vec<Endpoint>> {

@@ -7,9 +7,11 @@ use kvdb_net::{TlsOptions, invalid};
 use rustls::ClientConfig;
 use serde::Deserialize;
 
-/// The options of an etcd store. All are checked before anything is connected.
+/// The options of an etcd store. Start from the default, set the fields that you need, and call [`EtcdConfig::open`].
+/// All options are checked before anything is connected.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
+#[non_exhaustive]
 pub struct EtcdConfig {
     /// The user name; needs `password`.
     pub username: Option<String>,
@@ -52,14 +54,14 @@ pub struct EtcdConfig {
     pub max_request_bytes: usize,
     /// The servers' `--max-txn-ops`. Each operation reserves 64 bytes of a request. Default 128.
     pub max_txn_ops: usize,
-    /// Whether concurrent puts and gets are batched into transactions. Applies only to handles opened from a URI or [`Options`].
-    pub(crate) batch: bool,
-    /// The `timeout` option common to all stores. Here it limits logins and version queries.
+    /// Whether concurrent puts and gets are batched into transactions. Default `false`.
+    pub batch: bool,
+    /// The `timeout` that you pass to [`Handle::open`](kvdb_core::Handle::open). Here it limits logins. Default 10 s.
     #[serde(skip)]
-    pub(crate) timeout: Duration,
-    /// The file from which `password` was read.
+    pub timeout: Duration,
+    /// A file that contains the password, in place of `password`. It is read again if the server rejects the password.
     #[serde(skip)]
-    pub(crate) password_file: Option<PathBuf>,
+    pub password_file: Option<PathBuf>,
 }
 
 impl Default for EtcdConfig {
@@ -99,6 +101,15 @@ impl EtcdConfig {
         config.timeout = kvdb_net::timeout(options, config.timeout)?;
         config.password_file = options.password_file().map(Path::to_owned);
         Ok(config)
+    }
+
+    /// Returns a copy whose `password` was read from `password_file`, if that is set.
+    pub(crate) fn read_password_file(&self) -> Result<Self> {
+        let Some(file) = &self.password_file else { return Ok(self.clone()) };
+        if self.password.is_some() {
+            return Err(invalid("set `password` or `password_file`, not both"));
+        }
+        Ok(Self { password: Some(Secret::from_file(file)?), ..self.clone() })
     }
 
     pub(crate) fn tls_options(&self) -> TlsOptions<'_> {

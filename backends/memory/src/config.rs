@@ -10,6 +10,7 @@ use serde::Deserialize;
 /// If several handles share a named store, the first handle's options apply. Any handle can turn on `keep`.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
+#[non_exhaustive]
 pub struct MemoryConfig {
     /// How many revisions of history to keep for watches and past reads, subject to `history_bytes`. 0 means no limit.
     /// Default 10,000.

@@ -1,3 +1,4 @@
+use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ use kvdb_net::{future_revision, locked};
 use crate::call::{Call, number, revision};
 use crate::client::Client;
 use crate::commit::Writer;
-use crate::config::{Extras, PostgresConfig, limits};
+use crate::config::{PostgresConfig, limits};
 use crate::error::unexpected;
 use crate::program::{self, Program};
 use crate::{lease, list, read, store, subscription, watch};
@@ -50,17 +51,31 @@ pub static FACTORY: BackendFactory = BackendFactory {
 
 kvdb_core::inventory::submit! { Registration(&FACTORY) }
 
+fn read_config(options: &Options) -> Result<PostgresConfig> {
+    let mut config = PostgresConfig::read(options)?;
+    config.password_file = options.password_file().map(Path::to_owned);
+    Ok(config)
+}
+
 async fn connect(endpoints: Vec<String>, options: Options) -> Result<Arc<dyn Backend>> {
-    let (config, extras) = Extras::read(&options)?;
-    let backend = PostgresBackend::start(Client::new(&endpoints, &config, extras)?);
+    let backend = PostgresBackend::start(Client::new(&endpoints, &read_config(&options)?)?);
     backend.0.client.gate.observe(&options);
     Ok(Arc::new(backend))
 }
 
+impl PostgresConfig {
+    /// Opens a backend with these options, for [`Handle::open`](kvdb_core::Handle::open).
+    ///
+    /// # Errors
+    /// Same as [`PostgresBackend::open`].
+    pub async fn open(&self, endpoints: &[String]) -> Result<Arc<dyn Backend>> {
+        Ok(Arc::new(PostgresBackend::open(endpoints, self).await?))
+    }
+}
+
 async fn version(endpoint: String, options: Options) -> Result<String> {
     let endpoints: Vec<String> = Some(endpoint).filter(|endpoint| !endpoint.is_empty()).into_iter().collect();
-    let (config, extras) = Extras::read(&options)?;
-    let client = Client::new(&endpoints, &config, extras)?;
+    let client = Client::new(&endpoints, &read_config(&options)?)?;
     client.lookups.within_timeout(&options, client.version()).await
 }
 
@@ -101,7 +116,7 @@ impl PostgresBackend {
     /// # Errors
     /// `InvalidConfig` for options and endpoints that are wrong.
     pub async fn open(endpoints: &[String], config: &PostgresConfig) -> Result<Self> {
-        Client::new(endpoints, config, Extras::default()).map(Self::start)
+        Client::new(endpoints, &config.read_password_file()?).map(Self::start)
     }
 
     fn start(client: Client) -> Self {

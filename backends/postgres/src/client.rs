@@ -15,7 +15,7 @@ use kvdb_net::{Attempts, Call as Kind, Health, Lookups, Pool, Server, State, loc
 
 use crate::address::Address;
 use crate::call::{Call, ReplyRow, number};
-use crate::config::{Extras, PostgresConfig};
+use crate::config::PostgresConfig;
 use crate::connect::NEXT_HOST;
 use crate::error::{error, unexpected};
 use crate::link::Link;
@@ -41,7 +41,6 @@ const PAUSE: Duration = Duration::from_secs(10);
 /// The connections to the primary. They are opened on demand: sequential calls share one, and concurrent calls open more.
 pub(crate) struct Client {
     pub(crate) config: PostgresConfig,
-    pub(crate) extras: Extras,
     pub(crate) store: Store,
     pub(crate) subscription: Subscription,
     login: Login,
@@ -79,11 +78,11 @@ impl fmt::Debug for Client {
 
 impl Client {
     /// Checks the options. Connects with the first call.
-    pub(crate) fn new(endpoints: &[String], config: &PostgresConfig, extras: Extras) -> Result<Self> {
+    pub(crate) fn new(endpoints: &[String], config: &PostgresConfig) -> Result<Self> {
         config.check()?;
-        let servers = Address::all(endpoints, &extras.lists)?;
+        let servers = Address::all(endpoints, &config.lists())?;
         let signal = Arc::default();
-        let login = Login::new(&servers, config, &extras, &signal)?;
+        let login = Login::new(&servers, config, &signal)?;
         let hosts = servers
             .into_iter()
             .map(|address| Arc::new(Host { address, health: Health::default(), sessions: Sessions::default() }));
@@ -98,7 +97,6 @@ impl Client {
             gate: Gate::default(),
             maintained: AtomicBool::new(false),
             config: config.clone(),
-            extras,
             store: Store::default(),
             subscription: Subscription::default(),
         })

@@ -2,16 +2,16 @@ use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use kvdb_core::options::duration;
+use kvdb_core::options::{boolean, duration};
 use kvdb_core::{Limits, Options, Result, Secret};
 use kvdb_net::{TlsOptions, invalid};
 use rustls::ClientConfig;
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer, de};
 
 use crate::address::{Address, Lists};
 use crate::dialects;
 use crate::schema::NOTICE;
-use crate::socket::{KEEPALIVE_SECONDS, Keepalives};
+use crate::socket::Keepalives;
 
 /// The maximum key size. An index row holds at most 2,704 bytes, including the revision and the row header.
 pub(crate) const KEY_BYTES: usize = 2_560;
@@ -24,6 +24,10 @@ const TTL_SLACK: Duration = Duration::from_secs(3);
 
 /// The default for `history_revisions`, and the initial value of `kvdb_kept` in the SQL.
 const HISTORY: u32 = 10_000;
+
+/// The default for `keepalives_idle` and `keepalives_interval`. Load balancers drop a connection that is idle for about a
+/// minute, which would make the next write ambiguous.
+const KEEPALIVE: Duration = Duration::from_secs(15);
 
 /// Whether connections are encrypted, and what the server's certificate must prove. The names are those of libpq.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq)]
@@ -45,23 +49,37 @@ pub enum SslMode {
     VerifyFull,
 }
 
-/// The options of a PostgreSQL store. These libpq names work too: `user`, `dbname`, `sslrootcert`, `sslcert`, `sslkey` and
-/// `connect_timeout`. Other options, such as `host`, `options` and `passfile`, can only be set in a URI or in [`Options`].
-/// [`FACTORY.open`](kvdb_core::registry::BackendFactory::open) accepts every option.
+/// The options of a PostgreSQL store. Start from the default, set the fields that you need, and call
+/// [`PostgresConfig::open`].
+///
+/// In a URI or in [`Options`], these libpq names work too: `user`, `dbname`, `sslrootcert`, `sslcert`, `sslkey` and
+/// `connect_timeout`.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
+#[non_exhaustive]
 pub struct PostgresConfig {
     /// The role. Default: the user of the operating system.
     pub username: Option<String>,
     /// The password of the role.
     pub password: Option<Secret>,
+    /// A file that contains the password, in place of `password`. It is read again if the server rejects the password.
+    #[serde(skip)]
+    pub password_file: Option<PathBuf>,
+    /// A file in the format of `.pgpass`. It is read at each login if there is no password.
+    pub passfile: Option<PathBuf>,
+    /// A comma-separated list of hosts or socket directories, which replaces the hosts of the endpoints.
+    pub host: Option<String>,
+    /// A comma-separated list with the IP address to connect to for each host.
+    pub hostaddr: Option<String>,
+    /// One port, or a comma-separated list with a port for each host, which replaces the ports of the endpoints.
+    pub port: Option<String>,
     /// The database. In a URI, it is the path. Default: the name of the role.
     pub database: Option<String>,
     /// The schema that holds the store's tables. Each schema is a separate store. Default: `kvdb`.
     pub schema: String,
-    /// Whether to create a missing schema and its tables, and migrate them to this library's version. Nothing else needs
-    /// owner privileges. Default: true.
-    pub create: bool,
+    /// When to create a missing schema and its tables, and migrate them to this library's version. Nothing else needs owner
+    /// privileges. Default: at the first call.
+    pub create: Create,
     /// Whether connections are encrypted. Default: `verify-full` if another TLS option is set, otherwise `prefer`.
     pub sslmode: Option<SslMode>,
     /// A PEM file with the CAs that sign the servers' certificates.
@@ -92,95 +110,94 @@ pub struct PostgresConfig {
     /// Has no effect. It is accepted because URLs for libpq can have it. The store always uses the server that accepts
     /// writes.
     pub target_session_attrs: Option<String>,
+    /// Whether to truncate and refill tables that vacuum cannot clean because of a long transaction. Default: false.
+    pub rewrite_tables: bool,
+    /// Settings of the session, as on the server's command line, such as `-c statement_timeout=5s`.
+    pub options: Option<String>,
+    /// Whether the TLS handshake contains the server's name. Default: true.
+    #[serde(deserialize_with = "nonzero")]
+    pub sslsni: bool,
+    /// The oldest version of TLS to accept. Default: 1.2.
+    pub ssl_min_protocol_version: TlsVersion,
+    /// Whether idle connections send TCP keepalive probes. Default: true.
+    #[serde(deserialize_with = "nonzero")]
+    pub keepalives: bool,
+    /// How long a connection is idle before its first probe, in whole seconds. Zero means the system's default. Default: 15 s.
+    #[serde(deserialize_with = "seconds")]
+    pub keepalives_idle: Duration,
+    /// The time between two probes, in whole seconds. Zero means the system's default. Default: 15 s.
+    #[serde(deserialize_with = "seconds")]
+    pub keepalives_interval: Duration,
+    /// How many probes may go unanswered. Default: 0, which means the system's default.
+    pub keepalives_count: u32,
+    /// How long sent data may remain unacknowledged, on Linux. Default: zero, which means the system's default.
+    #[serde(deserialize_with = "milliseconds")]
+    pub tcp_user_timeout: Duration,
+    /// The `timeout` that you pass to [`Handle::open`](kvdb_core::Handle::open). A handle waits at most half of it
+    /// for the restore of a store that has vanished. Default: 10 s.
+    #[serde(skip)]
+    pub timeout: Duration,
+    /// Whether the options said `sslmode=require`, which another driver's option may have raised in `sslmode`.
+    #[serde(skip)]
+    was_require: bool,
 }
 
-/// Options that only a URI or [`Options`] can set. Adding fields to [`PostgresConfig`] would break programs that list all of
-/// them.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Extras {
-    /// The file that the password was read from.
-    pub(crate) password_file: Option<PathBuf>,
-    /// `create=on-write`: a missing store reads as empty, and the first write creates or migrates it.
-    pub(crate) create_on_write: bool,
-    /// `rewrite_tables`: whether upkeep truncates and refills tables that vacuum cannot clean.
-    pub(crate) rewrite_tables: bool,
-    /// The handle's `timeout`.
-    pub(crate) timeout: Option<Duration>,
-    pub(crate) lists: Lists,
-    pub(crate) keepalives: Keepalives,
-    /// `options`: settings of the session, as on the server's command line.
-    pub(crate) options: Option<String>,
-    /// `passfile`: passwords in the format of `.pgpass`.
-    pub(crate) passfile: Option<PathBuf>,
-    /// `sslsni=0`: the handshake does not contain the server's name.
-    pub(crate) hides_name: bool,
-    /// `ssl_min_protocol_version=TLSv1.3`. Versions below 1.2 are never used.
-    pub(crate) needs_tls_1_3: bool,
-    /// `sslmode=require`: Unix sockets skip TLS, even if another option has raised the mode for TCP.
-    pub(crate) exempts_sockets: bool,
+/// When a missing store is created, and an existing one is migrated.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Create {
+    /// At the first call: `create=true`.
+    #[default]
+    AtOnce,
+    /// At the first write: `create=on-write`. Until then a missing store reads as empty.
+    OnWrite,
+    /// Never: `create=false`.
+    Never,
 }
 
-impl Extras {
-    /// Reads all options of a store.
-    pub(crate) fn read(options: &Options) -> Result<(PostgresConfig, Self)> {
-        let create_on_write = options.get("create") == Some("on-write");
-        let rewrite_tables = options.get("rewrite_tables").map_or(Ok(false), str::parse);
-        let rewrite_tables = rewrite_tables.map_err(|_| invalid("`rewrite_tables` is true or false"))?;
-        let rest = options.clone().except(&["rewrite_tables"]);
-        let mut rest = Rest(if create_on_write { rest.without("create") } else { rest });
-        if options
-            .get("keepalives_count")
-            .zip(options.get("keepalives_retries"))
-            .is_some_and(|(one, other)| one != other)
-        {
-            kvdb_core::options::warn_of_conflict("keepalives_count", "keepalives_retries");
+impl<'de> Deserialize<'de> for Create {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        let text = String::deserialize(from)?;
+        match boolean(&text) {
+            Some(true) => Ok(Self::AtOnce),
+            Some(false) => Ok(Self::Never),
+            None if text == "on-write" => Ok(Self::OnWrite),
+            None => Err(de::Error::custom("write true, false or on-write")),
         }
-        let extras = Self {
-            password_file: options.password_file().map(PathBuf::from),
-            create_on_write,
-            rewrite_tables,
-            // The engine rejects an invalid value.
-            timeout: options.get("timeout").and_then(|text| kvdb_core::options::duration::parse(text).ok()),
-            exempts_sockets: options.get("sslmode") == Some("require"),
-            lists: Lists { host: rest.text("host"), hostaddr: rest.text("hostaddr"), port: rest.text("port") },
-            keepalives: Keepalives {
-                is_off: rest.number("keepalives")? == Some(0),
-                idle: Duration::from_secs(rest.number("keepalives_idle")?.unwrap_or(KEEPALIVE_SECONDS).into()),
-                interval: Duration::from_secs(rest.number("keepalives_interval")?.unwrap_or(KEEPALIVE_SECONDS).into()),
-                // `keepalives_retries` is tokio-postgres's name for this option.
-                count: rest.number("keepalives_count")?.or(rest.number("keepalives_retries")?).unwrap_or(0),
-                user_timeout: Duration::from_millis(rest.number("tcp_user_timeout")?.unwrap_or(0).into()),
-            },
-            options: rest.text("options"),
-            // Make the path absolute, because the working directory may change.
-            passfile: rest.text("passfile").map(|file| std::path::absolute(&file).unwrap_or_else(|_| file.into())),
-            hides_name: rest.number("sslsni")? == Some(0),
-            needs_tls_1_3: match rest.text("ssl_min_protocol_version").map(|text| text.to_ascii_lowercase()).as_deref()
-            {
-                None | Some("tlsv1" | "tlsv1.1" | "tlsv1.2") => false,
-                Some("tlsv1.3") => true,
-                Some(_) => return Err(invalid("`ssl_min_protocol_version` is TLSv1.2 or TLSv1.3")),
-            },
-        };
-        Ok((PostgresConfig::read(&rest.0)?, extras))
     }
 }
 
-/// The options that were not read yet.
-struct Rest(Options);
+/// See [`PostgresConfig::ssl_min_protocol_version`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum TlsVersion {
+    /// TLS 1.2. Older versions are never used, so their names mean this one.
+    Tls12,
+    /// TLS 1.3.
+    Tls13,
+}
 
-impl Rest {
-    /// Removes and returns an option. An empty value counts as unset.
-    fn text(&mut self, name: &'static str) -> Option<String> {
-        let value = self.0.get(name).filter(|value| !value.is_empty()).map(str::to_owned);
-        self.0 = std::mem::take(&mut self.0).except(&[name]);
-        value
+impl<'de> Deserialize<'de> for TlsVersion {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        match String::deserialize(from)?.to_ascii_lowercase().as_str() {
+            "tlsv1" | "tlsv1.1" | "tlsv1.2" => Ok(Self::Tls12),
+            "tlsv1.3" => Ok(Self::Tls13),
+            _ => Err(de::Error::custom("write TLSv1.2 or TLSv1.3")),
+        }
     }
+}
 
-    fn number(&mut self, name: &'static str) -> Result<Option<u32>> {
-        let number = self.text(name).map(|text| text.trim().parse()).transpose();
-        number.map_err(|_| invalid(format!("`{name}` is a whole number, 0 or more")))
-    }
+/// Reads one of libpq's switches, which are numbers.
+fn nonzero<'de, D: Deserializer<'de>>(from: D) -> Result<bool, D::Error> {
+    Ok(u32::deserialize(from)? != 0)
+}
+
+fn seconds<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, D::Error> {
+    Ok(Duration::from_secs(u32::deserialize(from)?.into()))
+}
+
+fn milliseconds<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, D::Error> {
+    Ok(Duration::from_millis(u32::deserialize(from)?.into()))
 }
 
 /// See [`PostgresConfig::channel_binding`].
@@ -202,9 +219,14 @@ impl Default for PostgresConfig {
         Self {
             username: None,
             password: None,
+            password_file: None,
+            passfile: None,
+            host: None,
+            hostaddr: None,
+            port: None,
             database: None,
             schema: "kvdb".to_owned(),
-            create: true,
+            create: Create::default(),
             sslmode: None,
             ca_file: None,
             cert_file: None,
@@ -217,6 +239,17 @@ impl Default for PostgresConfig {
             poll_interval: Duration::from_millis(250),
             history_revisions: HISTORY,
             target_session_attrs: None,
+            rewrite_tables: false,
+            options: None,
+            sslsni: true,
+            ssl_min_protocol_version: TlsVersion::Tls12,
+            keepalives: true,
+            keepalives_idle: KEEPALIVE,
+            keepalives_interval: KEEPALIVE,
+            keepalives_count: 0,
+            tcp_user_timeout: Duration::ZERO,
+            timeout: kvdb_net::DEFAULT_TIMEOUT,
+            was_require: false,
         }
     }
 }
@@ -227,7 +260,12 @@ impl PostgresConfig {
     /// # Errors
     /// `InvalidConfig` naming the option.
     pub fn read(options: &Options) -> Result<Self> {
-        let config: Self = dialects::translate(&dialects::settle_sslmode(options))?.backend_config()?;
+        let translated = dialects::translate(&dialects::settle_sslmode(options))?;
+        let config = Self {
+            timeout: kvdb_net::timeout(options, kvdb_net::DEFAULT_TIMEOUT)?,
+            was_require: options.get("sslmode") == Some("require"),
+            ..dialects::settle_keepalives(dialects::without_empty(translated)).backend_config()?
+        };
         config.check()?;
         if let Some(option) = config.tls_options().given()
             && dialects::is_mode_from_negotiation(options)?
@@ -239,6 +277,15 @@ impl PostgresConfig {
             );
         }
         Ok(config)
+    }
+
+    /// Returns a copy whose `password` was read from `password_file`, if that is set.
+    pub(crate) fn read_password_file(&self) -> Result<Self> {
+        let Some(file) = &self.password_file else { return Ok(self.clone()) };
+        if self.password.is_some() {
+            return Err(invalid("set `password` or `password_file`, not both"));
+        }
+        Ok(Self { password: Some(Secret::from_file(file)?), ..self.clone() })
     }
 
     /// Checks the constraints that the field types cannot express.
@@ -274,7 +321,31 @@ impl PostgresConfig {
         if !(Duration::from_millis(10)..=Duration::from_secs(60)).contains(&self.poll_interval) {
             return Err(invalid("`poll_interval` is from 10 ms to 60 s"));
         }
+        if self.keepalives_idle.subsec_nanos() != 0 || self.keepalives_interval.subsec_nanos() != 0 {
+            return Err(invalid("`keepalives_idle` and `keepalives_interval` are whole seconds"));
+        }
         Ok(())
+    }
+
+    pub(crate) fn lists(&self) -> Lists {
+        let given = |list: &Option<String>| list.clone().filter(|list| !list.is_empty());
+        Lists { host: given(&self.host), hostaddr: given(&self.hostaddr), port: given(&self.port) }
+    }
+
+    pub(crate) fn tcp_keepalives(&self) -> Keepalives {
+        Keepalives {
+            is_off: !self.keepalives,
+            idle: self.keepalives_idle,
+            interval: self.keepalives_interval,
+            count: self.keepalives_count,
+            user_timeout: self.tcp_user_timeout,
+        }
+    }
+
+    /// Returns whether Unix sockets skip TLS. They do with `sslmode=require`, even if another option has raised the mode
+    /// for TCP.
+    pub(crate) fn exempts_sockets(&self) -> bool {
+        self.was_require || self.sslmode == Some(SslMode::Require)
     }
 
     /// Returns `history_revisions`, unless it is the default.
@@ -397,6 +468,17 @@ mod tests {
         assert_eq!((config.username.as_deref(), config.database.as_deref()), (Some("me"), Some("shop")));
         assert_eq!((config.dial_timeout, config.sslmode), (Duration::from_secs(3), Some(SslMode::VerifyFull)));
         assert_eq!(config.channel_binding, ChannelBinding::Require);
+    }
+
+    #[test]
+    fn values_are_written_as_for_libpq() {
+        let read = |name, value| PostgresConfig::read(&Options::new().set(name, value)).unwrap();
+        assert_eq!(read("create", "no").create, Create::Never);
+        assert_eq!(read("create", "on-write").create, Create::OnWrite);
+        assert!(read("keepalives", "2").keepalives && read("sslsni", "").sslsni && !read("sslsni", "0").sslsni);
+        assert_eq!(read("keepalives_retries", "3").keepalives_count, 3);
+        assert_eq!(read("keepalives_idle", "").keepalives_idle, KEEPALIVE);
+        assert_eq!(read("ssl_min_protocol_version", "TLSv1.3").ssl_min_protocol_version, TlsVersion::Tls13);
     }
 
     #[test]

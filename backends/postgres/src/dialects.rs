@@ -132,6 +132,33 @@ fn without_connect_timeout(options: Options) -> Result<Options> {
     Ok(options.set("dial_timeout", format!("{}ms", limit.as_millis())))
 }
 
+/// Removes the libpq options for which an empty value means the default.
+pub(crate) fn without_empty(mut options: Options) -> Options {
+    #[rustfmt::skip]
+    const NAMES: &[&str] = &[
+        "host", "hostaddr", "port", "options", "passfile", "sslsni", "ssl_min_protocol_version", "keepalives",
+        "keepalives_idle", "keepalives_interval", "keepalives_count", "keepalives_retries", "tcp_user_timeout",
+    ];
+    for name in NAMES {
+        if options.get(name) == Some("") {
+            options = options.without(name);
+        }
+    }
+    options
+}
+
+/// Translates `keepalives_retries`, which is tokio-postgres's name for `keepalives_count`. If both are set, libpq's name wins.
+pub(crate) fn settle_keepalives(mut options: Options) -> Options {
+    if let Some(retries) = options.get("keepalives_retries").map(str::to_owned) {
+        match options.get("keepalives_count") {
+            None => options = options.set("keepalives_count", retries),
+            Some(count) if count != retries => warn_of_conflict("keepalives_count", "keepalives_retries"),
+            Some(_) => {}
+        }
+    }
+    options.except(&["keepalives_retries"])
+}
+
 /// Resolves conflicts between an explicit `sslmode` and other drivers' options. An option that requests certificate
 /// verification raises the mode. Otherwise `sslmode` wins.
 pub(crate) fn settle_sslmode(options: &Options) -> Options {

@@ -37,5 +37,5 @@ mod upkeep;
 mod watch;
 
 pub use backend::{FACTORY, PostgresBackend};
-pub use config::{ChannelBinding, PostgresConfig, SslMode};
+pub use config::{ChannelBinding, Create, PostgresConfig, SslMode, TlsVersion};
 pub use conventions::CONVENTIONS;

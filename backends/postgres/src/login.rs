@@ -1,6 +1,7 @@
 //! Logs in to one server, choosing the password and whether to use TLS.
 
 use std::error::Error as _;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Once};
 
@@ -10,7 +11,7 @@ use rustls::ClientConfig;
 use tokio_postgres::error::DbError;
 
 use crate::address::Address;
-use crate::config::{ChannelBinding, Extras, PostgresConfig, SslMode};
+use crate::config::{ChannelBinding, PostgresConfig, SslMode, TlsVersion};
 use crate::error::login_error;
 use crate::link::Link;
 use crate::passfile;
@@ -22,7 +23,8 @@ use crate::tls::Tls;
 /// Everything that a login needs, besides the server.
 pub(crate) struct Login {
     config: PostgresConfig,
-    extras: Extras,
+    /// The `passfile` option. It is absolute, because the working directory may change.
+    passfile: Option<PathBuf>,
     password: Credential,
     tls: Option<(Arc<ClientConfig>, SslMode)>,
     signal: Arc<Signal>,
@@ -49,22 +51,17 @@ enum Cause {
 
 impl Login {
     /// Checks the options for these servers. The notifications of all connections go to `signal`.
-    pub(crate) fn new(
-        servers: &[Address],
-        config: &PostgresConfig,
-        extras: &Extras,
-        signal: &Arc<Signal>,
-    ) -> Result<Self> {
-        let is_exempt = extras.exempts_sockets && servers.iter().all(|server| server.socket().is_some());
+    pub(crate) fn new(servers: &[Address], config: &PostgresConfig, signal: &Arc<Signal>) -> Result<Self> {
+        let is_exempt = config.exempts_sockets() && servers.iter().all(|server| server.socket().is_some());
         let tls = if is_exempt { None } else { config.tls()? };
         let tls = tls.map(|(mut tls, mode)| {
-            tls.enable_sni = !extras.hides_name;
+            tls.enable_sni = config.sslsni;
             (Arc::new(tls), mode)
         });
         for server in servers {
             if server.socket().is_none() {
                 config.server_name(server)?;
-            } else if !extras.exempts_sockets && matches!(tls, Some((_, SslMode::VerifyCa | SslMode::VerifyFull))) {
+            } else if !config.exempts_sockets() && matches!(tls, Some((_, SslMode::VerifyCa | SslMode::VerifyFull))) {
                 return Err(invalid(
                     "`sslmode` or PGSSLMODE asks for the server's certificate, but a unix socket has no TLS: set \
                      `sslmode=disable`, or name a host",
@@ -72,10 +69,11 @@ impl Login {
             }
         }
         // Send an empty password if there is none, so that the server's error names the password as the cause.
-        let password = Credential::new(config.password.clone().unwrap_or_default(), extras.password_file.clone());
+        let password = Credential::new(config.password.clone().unwrap_or_default(), config.password_file.clone());
+        let passfile = config.passfile.clone().filter(|file| !file.as_os_str().is_empty());
         Ok(Self {
             config: config.clone(),
-            extras: extras.clone(),
+            passfile: passfile.map(|file| std::path::absolute(&file).unwrap_or(file)),
             password,
             tls,
             signal: Arc::clone(signal),
@@ -90,7 +88,7 @@ impl Login {
         }
         let password = self.password.current();
         if password.reveal().is_empty()
-            && let Some(file) = &self.extras.passfile
+            && let Some(file) = &self.passfile
         {
             return match passfile::password(file, server, &self.config) {
                 Ok(password) => self.with(server, route, &password).await,
@@ -154,7 +152,8 @@ impl Login {
         let unreachable = |error| Failed { error, had_tls: false, cause: Cause::Unreachable };
         let began = Arc::new(AtomicBool::new(false));
         let mut login = self.config.login(password);
-        if let Some(options) = &self.extras.options {
+        let options = self.config.options.as_deref().filter(|options| !options.is_empty());
+        if let Some(options) = options {
             login.options(options);
         }
         let tls = match tls {
@@ -162,16 +161,16 @@ impl Login {
                 use tokio_postgres::config::SslMode::{Prefer, Require};
                 login.ssl_mode(if matches!(mode, SslMode::Allow | SslMode::Prefer) { Prefer } else { Require });
                 let name = self.config.server_name(server).map_err(unreachable)?;
-                let needs_1_3 = self.extras.needs_tls_1_3;
+                let needs_1_3 = self.config.ssl_min_protocol_version == TlsVersion::Tls13;
                 Some(Tls { config: Arc::clone(config), name, needs_1_3, began: Arc::clone(&began) })
             }
             None => None,
         };
-        let stream = route.open(&self.extras.keepalives).await.map_err(unreachable)?;
+        let stream = route.open(&self.config.tcp_keepalives()).await.map_err(unreachable)?;
         Link::open(stream, tls, login, &self.config.schema, &self.signal).await.map_err(|source| Failed {
             had_tls: began.load(Relaxed),
             cause: cause(&source),
-            error: login_error(source, self.extras.options.is_some()),
+            error: login_error(source, options.is_some()),
         })
     }
 }

@@ -12,10 +12,6 @@ use tokio::net::TcpStream;
 
 use crate::address::Address;
 
-/// The default for `keepalives_idle` and `keepalives_interval`. Load balancers drop a connection that is idle for about a
-/// minute, which would make the next write ambiguous.
-pub(crate) const KEEPALIVE_SECONDS: u32 = 15;
-
 /// The options `keepalives*` and `tcp_user_timeout`. A zero leaves the default of the operating system.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Keepalives {
@@ -25,13 +21,6 @@ pub(crate) struct Keepalives {
     pub(crate) count: u32,
     #[cfg_attr(not(any(target_os = "linux", target_os = "android")), expect(dead_code, reason = "only Linux has it"))]
     pub(crate) user_timeout: Duration,
-}
-
-impl Default for Keepalives {
-    fn default() -> Self {
-        let period = Duration::from_secs(KEEPALIVE_SECONDS.into());
-        Self { is_off: false, idle: period, interval: period, count: 0, user_timeout: Duration::ZERO }
-    }
 }
 
 impl Keepalives {
@@ -162,15 +151,15 @@ mod tests {
     use kvdb_core::Options;
 
     use super::*;
-    use crate::config::Extras;
+    use crate::config::PostgresConfig;
 
     #[tokio::test]
     async fn the_options_reach_the_socket() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let connect = async |options: &[(&str, u32)]| {
-            let (_, extras) = Extras::read(&options.iter().copied().collect::<Options>()).unwrap();
+            let config = PostgresConfig::read(&options.iter().copied().collect::<Options>()).unwrap();
             let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-            configure(&stream, &extras.keepalives).map(|()| stream)
+            configure(&stream, &config.tcp_keepalives()).map(|()| stream)
         };
         let all =
             [("keepalives_idle", 7), ("keepalives_interval", 8), ("keepalives_count", 3), ("tcp_user_timeout", 9000)];

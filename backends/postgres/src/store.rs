@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::call::Call;
 use crate::client::Client;
+use crate::config::Create;
 use crate::error::error;
 use crate::link::Link;
 use crate::schema::{self, Found, NOTICE};
@@ -56,8 +57,11 @@ pub(crate) async fn replace(client: &Client, link: &Link) -> Result<()> {
 
 /// Returns whether a new connection may create or migrate the store.
 fn may_provide(client: &Client) -> bool {
-    let is_deferred = client.extras.create_on_write && !client.store.is_prepared.load(Relaxed);
-    client.config.create && !is_deferred
+    match client.config.create {
+        Create::AtOnce => true,
+        Create::OnWrite => client.store.is_prepared.load(Relaxed),
+        Create::Never => false,
+    }
 }
 
 /// Returns whether the handle's store has vanished, and the handle must wait for a restore. Otherwise a permanent error would
@@ -76,7 +80,7 @@ async fn must_wait(client: &Client, link: &Link, found: &Found) -> Result<bool> 
 
 /// Inspects the schema until it has a store, or the time for a restore is over.
 async fn wait_for_restore(client: &Client, link: &Link) -> Result<Found> {
-    let wait = client.extras.timeout.map_or(RESTORE_WAIT, |timeout| RESTORE_WAIT.min(timeout / 2));
+    let wait = RESTORE_WAIT.min(client.config.timeout / 2);
     let end = Instant::now() + wait;
     loop {
         let found = within_dial(client.config.dial_timeout, schema::inspect_any(link)).await?;
@@ -101,7 +105,7 @@ async fn adopt(client: &Client, link: &Link, found: Found) -> Result<()> {
         return Ok(());
     }
     let level = match found.level {
-        0 if !client.config.create => return Err(schema::not_found(&link.schema)),
+        0 if client.config.create == Create::Never => return Err(schema::not_found(&link.schema)),
         // Only the first connection tries a migration.
         level if !may_provide(client) || (level > 0 && store.level() > 0) => level,
         _ => provide(client, link, found).await?,
@@ -149,7 +153,7 @@ async fn claim_history(client: &Client, link: &Link, level: usize) -> Result<()>
 
 /// Returns whether the store has yet to be created, which is only possible with `create=on-write`.
 pub(crate) async fn is_missing(client: &Arc<Client>) -> Result<bool> {
-    if !client.extras.create_on_write || client.store.level() > 0 {
+    if client.config.create != Create::OnWrite || client.store.level() > 0 {
         return Ok(false);
     }
     let link = client.link().await?;
@@ -173,7 +177,7 @@ pub(crate) async fn before_write(client: &Arc<Client>) -> Result<()> {
 
 async fn prepare(client: Arc<Client>) -> Result<()> {
     let link = client.link_for_writes().await?;
-    if client.extras.create_on_write {
+    if client.config.create == Create::OnWrite {
         let mut found = link.promptly(schema::inspect_any(&link)).await?;
         if link.promptly(must_wait(&client, &link, &found)).await? {
             found = link.promptly(wait_for_restore(&client, &link)).await?;

@@ -150,7 +150,7 @@ impl Upkeep {
             if self.on_duty && is_due(&mut self.history, HISTORY) {
                 self.trim(client).await?;
             }
-            if self.on_duty && client.extras.rewrite_tables && is_due(&mut self.shrunk, SHRINK) {
+            if self.on_duty && client.config.rewrite_tables && is_due(&mut self.shrunk, SHRINK) {
                 let function = if client.store.level() < 2 { "shrink" } else { "kvdb_rewrite" };
                 // This fails if another client reads the table for too long. The next attempt is soon enough.
                 let _ = client.ask(Call::new(function).number(DEAD)).await;

@@ -12,7 +12,7 @@ use kvdb_core::backend::{
 use kvdb_mvcc::{Clock, SystemClock};
 
 use crate::backup;
-use crate::config::{RedbConfig, Sharing};
+use crate::config::RedbConfig;
 use crate::error::Failure;
 use crate::file::{self, Opened};
 use crate::journal::Storage;
@@ -40,27 +40,43 @@ pub static FACTORY: BackendFactory = BackendFactory {
 inventory::submit! { Registration(&FACTORY) }
 
 async fn connect(endpoints: Vec<String>, options: Options) -> Result<Arc<dyn Backend>> {
-    let config: RedbConfig = options.for_local_use().except(&["shared"]).backend_config()?;
-    let sharing = Sharing::read(options.get("shared"), &config)?;
+    let mut config: RedbConfig = options.for_local_use().backend_config()?;
+    // The engine rejects an invalid value.
+    let timeout = options.get("timeout").and_then(|text| kvdb_core::options::duration::parse(text).ok());
+    config.timeout = timeout.unwrap_or(config.timeout);
     let path = match endpoints.as_slice() {
         [] => DEFAULT_PATH,
         [path] if path.is_empty() => DEFAULT_PATH,
         [path] => path,
         _ => return Err(Error::new(ErrorKind::InvalidConfig, "a file store has one path")),
     };
-    match sharing {
+    config.open(path).await
+}
+
+impl RedbConfig {
+    /// Opens a backend for the file at `path` with these options, for [`Handle::open`](kvdb_core::Handle::open).
+    ///
+    /// # Errors
+    /// Same as [`RedbBackend::open`], except that `shared` is allowed.
+    pub async fn open(&self, path: impl AsRef<Path>) -> Result<Arc<dyn Backend>> {
         #[cfg(unix)]
-        Sharing::On | Sharing::IfPossible => {
-            // The engine has already validated this option, and uses the same default.
-            let timeout = options.get("timeout").and_then(|text| kvdb_core::options::duration::parse(text).ok());
-            let timeout = timeout.unwrap_or(Duration::from_secs(10));
-            Ok(Arc::new(crate::shared::SharedBackend::open(path.as_ref(), config, sharing, timeout).await?))
+        if self.is_shared()? {
+            return Ok(Arc::new(crate::shared::SharedBackend::open(path.as_ref(), self.clone()).await?));
         }
-        _ => Ok(Arc::new(RedbBackend::open(path, config).await?)),
+        Ok(Arc::new(RedbBackend::open(path, self.clone()).await?))
     }
 }
 
-/// An exclusive handle to a file store. To share the file between handles, open it by name or URI with `shared=true`.
+/// Fails if the options ask for sharing, which a [`RedbBackend`] cannot do.
+fn check_exclusive(config: &RedbConfig) -> Result<()> {
+    if config.is_shared()? {
+        let message = "a `RedbBackend` does not share its file: use `RedbConfig::open`, or turn off `shared`";
+        return Err(Error::new(ErrorKind::InvalidConfig, message));
+    }
+    Ok(())
+}
+
+/// An exclusive handle to a file store. To share the file between handles, set `shared` and call [`RedbConfig::open`].
 ///
 /// A single writer thread combines all queued requests into one transaction (group commit). Each write takes exactly the
 /// next revision, and is on disk before it is acknowledged or visible to readers and watches. Keys are kept in memory, and
@@ -82,7 +98,7 @@ impl RedbBackend {
     /// only by the current user. Its directory must exist.
     ///
     /// # Errors
-    /// All of them name the file:
+    /// `InvalidConfig` if `shared` is on, which needs [`RedbConfig::open`]. The other errors name the file:
     ///
     /// * `StoreNotFound`: there is no store at `path`, and `create` is off.
     /// * `AlreadyOpen`: another handle or process has the file open.
@@ -97,6 +113,7 @@ impl RedbBackend {
     /// # Errors
     /// Same as [`RedbBackend::open`].
     pub async fn open_with_clock(path: impl AsRef<Path>, config: RedbConfig, clock: Arc<dyn Clock>) -> Result<Self> {
+        check_exclusive(&config)?;
         let path: PathBuf = path.as_ref().to_owned();
         let (cache, create, at) = (config.cache_bytes, config.create, path.clone());
         if config.copy {
@@ -113,6 +130,7 @@ impl RedbBackend {
     /// # Errors
     /// Same as [`RedbBackend::open`].
     pub async fn open_with(storage: impl Storage, config: RedbConfig, clock: Arc<dyn Clock>) -> Result<Self> {
+        check_exclusive(&config)?;
         let cache = config.cache_bytes;
         Self::start(move || file::open_with(storage, cache), None, config, clock).await
     }

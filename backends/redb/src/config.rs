@@ -5,7 +5,7 @@ use std::time::Duration;
 use kvdb_core::backend::{Error, ErrorKind, Limits, Result};
 use kvdb_core::options::duration;
 use kvdb_mvcc::Retention;
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer, de};
 
 /// When a write is acknowledged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -20,9 +20,10 @@ pub enum Durability {
     None,
 }
 
-/// The options of a file store.
+/// The options of a file store. Start from the default, set the fields that you need, and call [`RedbConfig::open`].
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
+#[non_exhaustive]
 pub struct RedbConfig {
     /// Whether to create a missing file. If `false`, opening a missing file fails with `StoreNotFound`. Default `true`.
     pub create: bool,
@@ -52,6 +53,12 @@ pub struct RedbConfig {
     pub cached_rows: usize,
     /// Memory for waiting writes, in bytes. When it is full, further writers wait. Default 64 MiB.
     pub queue_bytes: usize,
+    /// Whether other handles and processes on this machine can use the file at the same time. Default: off.
+    pub shared: Sharing,
+    /// The `timeout` that you pass to [`Handle::open`](kvdb_core::Handle::open). Here it limits how long opening
+    /// waits for the owner of a shared file. Default 10 s.
+    #[serde(skip)]
+    pub timeout: Duration,
 }
 
 impl Default for RedbConfig {
@@ -68,6 +75,8 @@ impl Default for RedbConfig {
             cache_bytes: 128 << 20,
             cached_rows: 128 << 10,
             queue_bytes: 64 << 20,
+            shared: Sharing::Off,
+            timeout: Duration::from_secs(10),
         }
     }
 }
@@ -82,36 +91,50 @@ impl RedbConfig {
     pub(crate) fn retention(&self) -> Retention {
         Retention::new(self.history_revisions, self.history_age, self.history_bytes)
     }
-}
 
-/// The `shared` option. Adding it to [`RedbConfig`] would break programs that list all of that struct's fields.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Sharing {
-    Off,
-    On,
-    /// Like `On`, but falls back to exclusive access if sharing is not possible.
-    IfPossible,
-}
-
-impl Sharing {
-    pub(crate) fn read(option: Option<&str>, config: &RedbConfig) -> Result<Self> {
-        let obstacle = if config.durability == Durability::None {
+    /// Returns whether the file is to be shared, given `shared` and the other options.
+    ///
+    /// # Errors
+    /// `InvalidConfig` if `shared` is on, but sharing is not possible.
+    pub(crate) fn is_shared(&self) -> Result<bool> {
+        let obstacle = if self.durability == Durability::None {
             Some("`durability=none` could lose writes that other processes have seen")
         } else if cfg!(not(unix)) {
             Some("sharing needs a Unix socket, which kvdb does not use on this system")
         } else {
             None
         };
-        let invalid = |message: String| Err(Error::new(ErrorKind::InvalidConfig, message));
-        match (option.map(str::to_ascii_lowercase).as_deref(), obstacle) {
-            (Some("true" | "auto"), _) if config.copy => Ok(Self::Off),
-            (None | Some("false"), _) | (Some("auto"), Some(_)) => Ok(Self::Off),
-            (Some("auto"), None) => Ok(Self::IfPossible),
-            (Some("true"), None) => Ok(Self::On),
-            (Some("true"), Some(obstacle)) => {
-                invalid(format!("the file cannot be shared: {obstacle}; remove `shared=true`"))
-            }
-            (Some(_), _) => invalid("`shared` is true, false or auto".to_owned()),
+        match (self.shared, obstacle) {
+            _ if self.copy => Ok(false),
+            (Sharing::Off, _) | (Sharing::IfPossible, Some(_)) => Ok(false),
+            (Sharing::On | Sharing::IfPossible, None) => Ok(true),
+            (Sharing::On, Some(obstacle)) => Err(Error::new(
+                ErrorKind::InvalidConfig,
+                format!("the file cannot be shared: {obstacle}; remove `shared=true`"),
+            )),
+        }
+    }
+}
+
+/// Whether several handles can use a file at the same time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Sharing {
+    /// The handle has the file to itself: `shared=false`.
+    Off,
+    /// The handle shares the file: `shared=true`.
+    On,
+    /// Like `On`, but falls back to exclusive access if sharing is not possible: `shared=auto`.
+    IfPossible,
+}
+
+impl<'de> Deserialize<'de> for Sharing {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        match String::deserialize(from)?.to_ascii_lowercase().as_str() {
+            "false" => Ok(Self::Off),
+            "true" => Ok(Self::On),
+            "auto" => Ok(Self::IfPossible),
+            _ => Err(de::Error::custom("write true, false or auto")),
         }
     }
 }

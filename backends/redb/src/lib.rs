@@ -24,7 +24,7 @@ mod store;
 mod writer;
 
 pub use backend::{FACTORY, RedbBackend};
-pub use config::{Durability, RedbConfig};
+pub use config::{Durability, RedbConfig, Sharing};
 pub use conventions::CONVENTIONS;
 pub use journal::Storage;
 pub use kvdb_mvcc::{Clock, ManualClock, SystemClock};

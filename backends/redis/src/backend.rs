@@ -55,20 +55,36 @@ fn settings(endpoints: &[String], options: &Options) -> Result<Settings> {
             "`db`, the path of a URI, is the number of a database; for a domain, write `?domain=myapp`",
         ));
     }
-    let settings = Settings::new(
-        endpoints,
-        own_options(options.clone()).backend_config()?,
-        options.password_file().map(Path::to_owned),
-    )?;
-    Ok(Settings { timeout: kvdb_net::timeout(options, settings.timeout)?, ..settings })
+    let config = RedisConfig {
+        password_file: options.password_file().map(Path::to_owned),
+        timeout: kvdb_net::timeout(options, kvdb_net::DEFAULT_TIMEOUT)?,
+        ..own_options(options.clone()).backend_config()?
+    };
+    Settings::new(endpoints, config)
 }
 
 fn connect(endpoints: &[String], options: &Options) -> Result<Arc<dyn Backend>> {
     let backend = RedisBackend::new(settings(endpoints, options)?);
     backend.client.gate.observe(options);
+    Ok(with_batching(backend))
+}
+
+impl RedisConfig {
+    /// Opens a backend with these options, for [`Handle::open`](kvdb_core::Handle::open).
+    ///
+    /// # Errors
+    /// Same as [`RedisBackend::open`], except that `batch` is allowed.
+    #[allow(clippy::unused_async, reason = "all backends open in the same way")]
+    pub async fn open(&self, endpoints: &[String]) -> Result<Arc<dyn Backend>> {
+        Ok(with_batching(RedisBackend::new(Settings::new(endpoints, self.read_password_file()?)?)))
+    }
+}
+
+/// Applies the `batch` option.
+fn with_batching(backend: RedisBackend) -> Arc<dyn Backend> {
     let is_batched = backend.client.settings.config.batch;
     let backend = Arc::new(backend);
-    Ok(if is_batched { kvdb_net::batched(backend, 128, |_, _| {}) } else { backend })
+    if is_batched { kvdb_net::batched(backend, 128, |_, _| {}) } else { backend }
 }
 
 async fn version(endpoint: String, options: Options) -> Result<String> {
@@ -94,10 +110,13 @@ impl RedisBackend {
     /// Checks the options. The first call connects; without endpoints, it connects to the local server.
     ///
     /// # Errors
-    /// `InvalidConfig` for options and endpoints that are wrong.
+    /// `InvalidConfig` for options and endpoints that are wrong, and for `batch`, which needs [`RedisConfig::open`].
     #[allow(clippy::unused_async, reason = "all backends open in the same way")]
     pub async fn open(endpoints: &[String], config: &RedisConfig) -> Result<Self> {
-        Settings::new(endpoints, config.clone(), None).map(Self::new)
+        if config.batch {
+            return Err(invalid("a `RedisBackend` does not batch calls: use `RedisConfig::open`, or turn off `batch`"));
+        }
+        Settings::new(endpoints, config.read_password_file()?).map(Self::new)
     }
 
     fn new(settings: Settings) -> Self {

@@ -11,7 +11,8 @@ use kvdb_core::{Limits, Options, Result, Secret};
 use kvdb_net::{Connector, Credential, DEFAULT_TIMEOUT, Endpoint, Lookups, TlsOptions, invalid, parse_endpoints};
 use serde::Deserialize;
 
-/// The options of a store in Redis or Valkey.
+/// The options of a store in Redis or Valkey. Start from the default, set the fields that you need, and call
+/// [`RedisConfig::open`].
 #[derive(Clone, Debug, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
@@ -20,6 +21,9 @@ pub struct RedisConfig {
     pub username: Option<String>,
     /// The password of the user.
     pub password: Option<Secret>,
+    /// A file that contains the password, in place of `password`. It is read again if the server rejects the password.
+    #[serde(skip)]
+    pub password_file: Option<PathBuf>,
     /// The number of the database. Default 0.
     pub db: u32,
     /// The prefix of the store's Redis keys. Default `kvdb:`.
@@ -58,8 +62,12 @@ pub struct RedisConfig {
     /// The history's size limit, at least 1 MiB. The store records it. Default: an eighth of `maxmemory`, clamped to between
     /// 4 and 16 MiB.
     pub history_bytes: Option<u64>,
-    /// Whether to batch concurrent calls. Only the registry's factory reads this option.
-    pub(crate) batch: bool,
+    /// Whether to batch concurrent calls. Default `false`.
+    pub batch: bool,
+    /// The `timeout` that you pass to [`Handle::open`](kvdb_core::Handle::open). Here it decides whether a slow DNS
+    /// lookup is reported as `Timeout` or as `Unavailable`. Default 10 s.
+    #[serde(skip)]
+    pub timeout: Duration,
 }
 
 /// When a missing store is created.
@@ -83,6 +91,7 @@ impl Default for RedisConfig {
         Self {
             username: None,
             password: None,
+            password_file: None,
             db: 0,
             prefix: "kvdb:".to_owned(),
             recovery_delay: Duration::from_secs(16),
@@ -101,7 +110,19 @@ impl Default for RedisConfig {
             sentinel_quorum_check: true,
             history_bytes: None,
             batch: false,
+            timeout: DEFAULT_TIMEOUT,
         }
+    }
+}
+
+impl RedisConfig {
+    /// Returns a copy whose `password` was read from `password_file`, if that is set.
+    pub(crate) fn read_password_file(&self) -> Result<Self> {
+        let Some(file) = &self.password_file else { return Ok(self.clone()) };
+        if self.password.is_some() {
+            return Err(invalid("set `password` or `password_file`, not both"));
+        }
+        Ok(Self { password: Some(Secret::from_file(file)?), ..self.clone() })
     }
 }
 
@@ -188,8 +209,6 @@ pub(crate) struct Settings {
     pub(crate) lookups: Lookups,
     /// Kept apart from `lookups`, because a minority of the Sentinels delays nothing.
     pub(crate) sentinel_lookups: Lookups,
-    /// The `timeout` option.
-    pub(crate) timeout: Duration,
     /// The likely cause to report if the current connection attempt times out.
     pub(crate) silence: Mutex<Option<String>>,
     pub(crate) password: Option<Credential>,
@@ -204,7 +223,7 @@ impl Settings {
         kvdb_net::within_option("`dial_timeout`", self.connector.timeout, step).await
     }
 
-    pub(crate) fn new(endpoints: &[String], mut config: RedisConfig, password_file: Option<PathBuf>) -> Result<Self> {
+    pub(crate) fn new(endpoints: &[String], mut config: RedisConfig) -> Result<Self> {
         let password = config.password.clone().filter(|password| !password.reveal().is_empty());
         if password.is_none() && config.username.as_deref().is_some_and(|name| !["", "default"].contains(&name)) {
             return Err(invalid(
@@ -275,9 +294,8 @@ impl Settings {
             },
             lookups: Lookups::new(config.dial_timeout),
             sentinel_lookups: Lookups::new(config.dial_timeout),
-            timeout: DEFAULT_TIMEOUT,
             silence: Mutex::default(),
-            password: password.map(|password| Credential::new(password, password_file)),
+            password: password.map(|password| Credential::new(password, config.password_file.clone())),
             sentinel_password,
             // The part in braces puts all keys into one slot of a cluster.
             keys: ["header", "entries", "names", "log", "leases", "deadlines", "attached"]

@@ -97,7 +97,7 @@ impl Sentinels {
     pub(crate) async fn until_unresolved(&self) -> Error {
         let error = self.settings.sentinel_lookups.until_late(self.all.len().div_ceil(2)).await;
         // A call that outlasts `dial_timeout` has failed to find a majority, as it does if the Sentinels are silent.
-        if self.settings.timeout > self.settings.connector.timeout {
+        if self.settings.config.timeout > self.settings.connector.timeout {
             return Error::new(ErrorKind::Unavailable, error.to_string());
         }
         error.into()

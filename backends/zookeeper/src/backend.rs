@@ -16,7 +16,7 @@ use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
 use crate::client::{Sessions, Settings};
-use crate::config::{Extras, REQUEST_BYTES, ZooKeeperConfig};
+use crate::config::{REQUEST_BYTES, ZooKeeperConfig};
 use crate::layout::Layout;
 use crate::lease::{self, Leases};
 use crate::{admin, watch};
@@ -47,20 +47,30 @@ pub static FACTORY: BackendFactory = BackendFactory {
 kvdb_core::inventory::submit! { Registration(&FACTORY) }
 
 async fn connect(endpoints: Vec<String>, options: Options) -> Result<Arc<dyn Backend>> {
-    let (mut config, extras) = Extras::read(&options)?;
+    let mut config = ZooKeeperConfig::read(&options)?;
     if options.get("compat") == Some("portworx") && options.get("layout").is_none() {
         config.layout = crate::Layout::Plain;
     }
-    let settings = Settings::new(&endpoints, &config, extras)?;
+    let settings = Settings::new(&endpoints, &config)?;
     let backend = ZooKeeperBackend::start(settings).await?;
     backend.shared.gate.observe(&options);
     Ok(Arc::new(backend))
 }
 
+impl ZooKeeperConfig {
+    /// Opens a backend with these options, for [`Handle::open`](kvdb_core::Handle::open).
+    ///
+    /// # Errors
+    /// Same as [`ZooKeeperBackend::open`].
+    pub async fn open(&self, endpoints: &[String]) -> Result<Arc<dyn Backend>> {
+        Ok(Arc::new(ZooKeeperBackend::open(endpoints, self).await?))
+    }
+}
+
 async fn version(endpoint: String, options: Options) -> Result<String> {
-    let (config, extras) = Extras::read(&options)?;
+    let config = ZooKeeperConfig::read(&options)?;
     let endpoints: Vec<String> = Some(endpoint).filter(|endpoint| !endpoint.is_empty()).into_iter().collect();
-    admin::version(&Settings::new(&endpoints, &config, extras)?, kvdb_net::timeout(&options, DEFAULT_TIMEOUT)?).await
+    admin::version(&Settings::new(&endpoints, &config)?, kvdb_net::timeout(&options, DEFAULT_TIMEOUT)?).await
 }
 
 /// A handle to the keys in a ZooKeeper ensemble.
@@ -122,7 +132,7 @@ impl ZooKeeperBackend {
     /// `InvalidConfig` for invalid options and endpoints, before anything is connected, and for a server older than
     /// ZooKeeper 3.6; `Unauthenticated` if the server or this client does not accept the other's certificate.
     pub async fn open(endpoints: &[String], config: &ZooKeeperConfig) -> Result<Self> {
-        Self::start(Settings::new(endpoints, config, Extras::default())?).await
+        Self::start(Settings::new(endpoints, &config.read_password_file()?)?).await
     }
 
     async fn start(settings: Settings) -> Result<Self> {

@@ -17,7 +17,7 @@ use zookeeper::{Acl, Error as Cause, SessionState};
 
 use crate::acl;
 use crate::budget::Client;
-use crate::config::{AuthScheme, Extras, ZooKeeperConfig};
+use crate::config::{AuthScheme, ZooKeeperConfig};
 use crate::connection;
 use crate::dns::{DnsCheck, Step};
 use crate::error::{dial_timed_out, disconnected, explain, login_refused};
@@ -60,16 +60,16 @@ impl Settings {
     ///
     /// # Errors
     /// `InvalidConfig`.
-    pub(crate) fn new(endpoints: &[String], config: &ZooKeeperConfig, extras: Extras) -> Result<Self> {
+    pub(crate) fn new(endpoints: &[String], config: &ZooKeeperConfig) -> Result<Self> {
         config.check_durations()?;
-        let (login, sasl) = match (config.user()?, extras.auth_scheme) {
+        let (login, sasl) = match (config.user()?, config.auth_scheme) {
             (None, AuthScheme::Digest) => (None, None),
             (None, AuthScheme::Sasl) => return Err(invalid("`auth_scheme=sasl` needs `username` and a password")),
             (Some((name, password)), AuthScheme::Digest) => {
-                (Some(Login::new(name, password, extras.password_file)), None)
+                (Some(Login::new(name, password, config.password_file.clone())), None)
             }
             (Some((name, password)), AuthScheme::Sasl) => {
-                (None, Some(Sasl::new(name, password, extras.password_file)?))
+                (None, Some(Sasl::new(name, password, config.password_file.clone())?))
             }
         };
         let secure = uses_tls(endpoints, config.transport_scheme.as_deref(), config.tls_options().given())?;
@@ -81,12 +81,12 @@ impl Settings {
             dial_timeout: config.dial_timeout,
             session_timeout: config.session_timeout,
             layout: config.layout,
-            request_bytes: extras.request_bytes,
+            request_bytes: config.request_bytes()?,
             login,
             sasl,
             has_connected: AtomicBool::new(false),
             dns: DnsCheck::new(config.dial_timeout),
-            timeout: extras.timeout,
+            timeout: config.timeout,
         })
     }
 
@@ -430,7 +430,7 @@ mod tests {
             password: Some(Secret::new("hunter2")),
             ..ZooKeeperConfig::default()
         };
-        let sessions = Sessions::new(Settings::new(&["h:1".to_owned()], &config, Extras::default()).unwrap());
+        let sessions = Sessions::new(Settings::new(&["h:1".to_owned()], &config).unwrap());
         let shown = format!("{sessions:?}");
         assert!(shown.contains("h:1") && !shown.contains("hunter2"), "{shown}");
     }

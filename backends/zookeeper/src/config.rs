@@ -4,7 +4,7 @@ use std::time::Duration;
 use kvdb_core::options::duration;
 use kvdb_core::{Limits, Options, Result, Secret};
 use kvdb_net::{TlsOptions, invalid};
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer, de};
 
 use crate::layout::Layout;
 
@@ -24,17 +24,21 @@ const BATCH_OPS: usize = 512;
 /// The session timeout bounds assumed until a server reports its own. The servers default to 2 and 20 ticks of 2 s.
 const BOUNDS: (Duration, Duration) = (Duration::from_secs(4), Duration::from_secs(40));
 
-/// The options of a ZooKeeper store. All are checked before anything is connected.
-///
-/// A URI or [`Options`] can also set `auth_scheme=sasl` and `max_request_bytes`.
-/// [`FACTORY.open`](kvdb_core::registry::BackendFactory::open) opens a backend with any option.
+/// The options of a ZooKeeper store. Start from the default, set the fields that you need, and call
+/// [`ZooKeeperConfig::open`]. All options are checked before anything is connected.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
+#[non_exhaustive]
 pub struct ZooKeeperConfig {
-    /// The user name for the `digest` scheme. Requires `password`. Only this user can access the nodes that it creates.
+    /// The user name. Requires `password`. Only this user can access the nodes that it creates.
     pub username: Option<String>,
     /// The password of `username`.
     pub password: Option<Secret>,
+    /// A file that contains the password, in place of `password`. It is read again if the server rejects the password.
+    #[serde(skip)]
+    pub password_file: Option<PathBuf>,
+    /// How `username` logs in. Default `digest`.
+    pub auth_scheme: AuthScheme,
     /// A PEM file with the CAs that sign the servers' certificates. Defaults to the system's trusted CAs.
     pub ca_file: Option<PathBuf>,
     /// A PEM file of the client's certificate; needs `cert_key_file`.
@@ -52,6 +56,13 @@ pub struct ZooKeeperConfig {
     pub session_timeout: Duration,
     /// How keys are stored: `native`, the default, or `plain`, for znodes that other programs read or write.
     pub layout: Layout,
+    /// The servers' `jute.maxbuffer`, which limits the size of a request. The default, 1,048,575, is also the minimum.
+    #[serde(deserialize_with = "java_int")]
+    pub max_request_bytes: usize,
+    /// The `timeout` that you pass to [`Handle::open`](kvdb_core::Handle::open). Here it decides whether a slow DNS
+    /// lookup is reported as `Timeout` or as `Unavailable`. Default 10 s.
+    #[serde(skip)]
+    pub timeout: Duration,
 }
 
 impl Default for ZooKeeperConfig {
@@ -59,6 +70,8 @@ impl Default for ZooKeeperConfig {
         Self {
             username: None,
             password: None,
+            password_file: None,
+            auth_scheme: AuthScheme::Digest,
             ca_file: None,
             cert_file: None,
             cert_key_file: None,
@@ -66,70 +79,71 @@ impl Default for ZooKeeperConfig {
             dial_timeout: Duration::from_secs(3),
             session_timeout: Duration::from_secs(10),
             layout: Layout::Native,
-        }
-    }
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum AuthScheme {
-    Digest,
-    /// SASL with the mechanism DIGEST-MD5.
-    Sasl,
-}
-
-/// Options that only a URI or [`Options`] can set. Adding fields to [`ZooKeeperConfig`] would break programs that list them
-/// all.
-#[derive(Clone, Debug)]
-pub(crate) struct Extras {
-    /// The file that the password was read from.
-    pub(crate) password_file: Option<PathBuf>,
-    pub(crate) auth_scheme: AuthScheme,
-    /// `max_request_bytes`: the servers' `jute.maxbuffer`.
-    pub(crate) request_bytes: usize,
-    /// The `timeout` option.
-    pub(crate) timeout: Duration,
-}
-
-impl Default for Extras {
-    fn default() -> Self {
-        Self {
-            password_file: None,
-            auth_scheme: AuthScheme::Digest,
-            request_bytes: REQUEST_BYTES,
+            max_request_bytes: REQUEST_BYTES,
             timeout: kvdb_net::DEFAULT_TIMEOUT,
         }
     }
 }
 
-impl Extras {
-    pub(crate) fn read(options: &Options) -> Result<(ZooKeeperConfig, Self)> {
-        let config = options.clone().except(&["auth_scheme", "max_request_bytes"]).backend_config()?;
-        let auth_scheme = match options.get("auth_scheme") {
-            None | Some("digest") => AuthScheme::Digest,
-            Some("sasl") => AuthScheme::Sasl,
-            Some(_) => {
-                return Err(invalid("`auth_scheme` is `digest`, or `sasl` for DIGEST-MD5; Kerberos is not supported"));
-            }
-        };
-        let request_bytes = options.get("max_request_bytes").map_or(Ok(REQUEST_BYTES), request_bytes)?;
-        let timeout = kvdb_net::timeout(options, kvdb_net::DEFAULT_TIMEOUT)?;
-        Ok((
-            config,
-            Self { password_file: options.password_file().map(PathBuf::from), auth_scheme, request_bytes, timeout },
-        ))
+/// How a user logs in.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum AuthScheme {
+    /// ZooKeeper's `digest` scheme.
+    Digest,
+    /// SASL with the mechanism DIGEST-MD5.
+    Sasl,
+}
+
+impl<'de> Deserialize<'de> for AuthScheme {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        match String::deserialize(from)?.as_str() {
+            "digest" => Ok(Self::Digest),
+            "sasl" => Ok(Self::Sasl),
+            _ => Err(de::Error::custom("write `digest`, or `sasl` for DIGEST-MD5; Kerberos is not supported")),
+        }
     }
 }
 
-/// Parses a decimal or hexadecimal Java `int`. Rejects values below the default, which reads and leases rely on.
-fn request_bytes(text: &str) -> Result<usize> {
-    let number = text.strip_prefix("0x").map_or_else(|| text.parse(), |digits| i32::from_str_radix(digits, 16));
-    let bytes = number.ok().and_then(|number| usize::try_from(number).ok());
-    bytes.filter(|bytes| *bytes >= REQUEST_BYTES).ok_or_else(|| {
-        invalid("`max_request_bytes` is the servers' `jute.maxbuffer`: a number from 1048575 to 2147483647")
-    })
+/// Reads a decimal or hexadecimal number, as the servers do for `jute.maxbuffer`.
+fn java_int<'de, D: Deserializer<'de>>(from: D) -> Result<usize, D::Error> {
+    let text = String::deserialize(from)?;
+    let number = text.strip_prefix("0x").map_or_else(|| text.parse(), |digits| usize::from_str_radix(digits, 16));
+    number
+        .map_err(|_| de::Error::custom("write the servers' `jute.maxbuffer` as a number, such as 4194304 or 0x400000"))
 }
 
 impl ZooKeeperConfig {
+    pub(crate) fn read(options: &Options) -> Result<Self> {
+        Ok(Self {
+            password_file: options.password_file().map(PathBuf::from),
+            timeout: kvdb_net::timeout(options, kvdb_net::DEFAULT_TIMEOUT)?,
+            ..options.backend_config()?
+        })
+    }
+
+    /// Returns a copy whose `password` was read from `password_file`, if that is set.
+    pub(crate) fn read_password_file(&self) -> Result<Self> {
+        let Some(file) = &self.password_file else { return Ok(self.clone()) };
+        if self.password.is_some() {
+            return Err(invalid("set `password` or `password_file`, not both"));
+        }
+        Ok(Self { password: Some(Secret::from_file(file)?), ..self.clone() })
+    }
+
+    /// Returns `max_request_bytes`.
+    ///
+    /// # Errors
+    /// `InvalidConfig` if it exceeds a Java `int`, or is below the default, which reads and leases rely on.
+    pub(crate) fn request_bytes(&self) -> Result<usize> {
+        if self.max_request_bytes < REQUEST_BYTES || i32::try_from(self.max_request_bytes).is_err() {
+            return Err(invalid(
+                "`max_request_bytes` is the servers' `jute.maxbuffer`: a number from 1048575 to 2147483647",
+            ));
+        }
+        Ok(self.max_request_bytes)
+    }
+
     /// Returns the name and password, if there are any.
     ///
     /// # Errors

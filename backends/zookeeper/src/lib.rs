@@ -33,6 +33,6 @@ mod view;
 mod watch;
 
 pub use backend::{FACTORY, ZooKeeperBackend};
-pub use config::ZooKeeperConfig;
+pub use config::{AuthScheme, ZooKeeperConfig};
 pub use conventions::CONVENTIONS;
 pub use layout::Layout;

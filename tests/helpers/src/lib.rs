@@ -4,6 +4,7 @@
 pub mod batching;
 pub mod calls;
 pub mod checks;
+mod config;
 pub mod consistency;
 mod handles;
 pub mod manual;

@@ -21,7 +21,7 @@ use crate::client::host::{Host, Slot};
 use crate::client::http_client::http;
 use crate::client::route::Route;
 use crate::client::{Reply, gateway};
-use crate::config::Settings;
+use crate::config::ConsulConfig;
 use crate::config::scope::Scope;
 use crate::protocol::key_path::encoded;
 
@@ -57,7 +57,7 @@ impl Server for Agent {
 }
 
 impl Agent {
-    pub(super) fn new(config: &Settings, slot: Slot) -> Result<Arc<Self>> {
+    pub(super) fn new(config: &ConsulConfig, slot: Slot) -> Result<Arc<Self>> {
         let dial_timeout = config.dial_timeout;
         let resolver = slot.clone();
         Ok(Arc::new(Self {
@@ -65,7 +65,7 @@ impl Agent {
             connections: Connections::new(move || http(dial_timeout, &resolver))?,
             prefix: gateway::prefix(&config.path_prefix)?,
             datacenter: config.datacenter.as_deref().map(encoded),
-            scope: config.scope.clone(),
+            scope: config.scope()?,
             knows_scope: false.into(),
             health: Health::default(),
             route: Arc::new(Route::new()),
@@ -179,7 +179,7 @@ async fn until_better(agent: &Agent, next: Option<&Agent>) -> Option<()> {
 }
 
 /// Reads the TLS options and prepares the agents. The first one is the current agent.
-pub(super) fn agents(config: &Settings, endpoints: &[String]) -> Result<Arc<Pool<Agent>>> {
+pub(super) fn agents(config: &ConsulConfig, endpoints: &[String]) -> Result<Arc<Pool<Agent>>> {
     let (endpoints, options) = config.servers(endpoints)?;
     let tls = options.map(|options| options.client_config()).transpose()?;
     let name = options.map(|options| options.server_name()).transpose()?.flatten();

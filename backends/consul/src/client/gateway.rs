@@ -6,7 +6,7 @@ use kvdb_core::{Result, Secret};
 use kvdb_net::{Credential, invalid};
 use reqwest::header::{HeaderMap, HeaderValue, WWW_AUTHENTICATE};
 
-use crate::config::Settings;
+use crate::config::ConsulConfig;
 use crate::protocol::key_path::encoded;
 
 /// Normalizes the `path_prefix` option to an empty string or a URL path such as `/a/b`.
@@ -30,8 +30,8 @@ pub(crate) struct User {
 }
 
 impl User {
-    pub(crate) fn read(settings: &Settings) -> Result<Option<Self>> {
-        let user = match (settings.username.as_deref(), &settings.password) {
+    pub(crate) fn read(config: &ConsulConfig) -> Result<Option<Self>> {
+        let user = match (config.username.as_deref(), &config.password) {
             // Some gateways expect an API key as the user name, with an empty password.
             (Some(name), Some(password)) if !name.is_empty() => Some((name, password)),
             (name, password) => kvdb_net::user(name, password.as_ref())?,
@@ -42,7 +42,7 @@ impl User {
                 "`username` has a colon, which basic authentication cannot send: set `password` by itself",
             ));
         }
-        let file = settings.password_file.clone();
+        let file = config.password_file.clone();
         Ok(Some(Self { name: name.to_owned(), password: Credential::new(password.clone(), file) }))
     }
 

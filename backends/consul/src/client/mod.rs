@@ -36,7 +36,7 @@ use crate::client::outcome::Outcome;
 use crate::client::request::receive;
 pub(crate) use crate::client::request::{Reply, Request};
 use crate::client::route::LEADER;
-use crate::config::Settings;
+use crate::config::ConsulConfig;
 use crate::config::scope::Scope;
 use crate::error::{challenged, dead_connection, has_new_addresses, interrupted, queued, rerouted, silent, unanswered};
 use crate::protocol::key_path::Paths;
@@ -48,7 +48,7 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Sends requests to a store's agents. The agent pool can be replaced, and its lock is held only to clone or replace the pointer.
 pub(crate) struct Client {
-    settings: Settings,
+    config: ConsulConfig,
     agents: RwLock<Arc<Pool<Agent>>>,
     token: Credential,
     user: Option<User>,
@@ -69,14 +69,14 @@ impl fmt::Debug for Client {
 
 impl Client {
     /// Prepares the connections to all endpoints, but does not connect yet.
-    pub(crate) fn new(settings: &Settings, endpoints: &[String]) -> Result<Self> {
+    pub(crate) fn new(config: &ConsulConfig, endpoints: &[String]) -> Result<Self> {
         Ok(Self {
-            settings: settings.clone(),
-            agents: RwLock::new(agents(settings, endpoints)?),
-            token: token::read(settings)?,
-            user: User::read(settings)?,
-            scope: settings.scope.clone(),
-            sizes: settings.sizes,
+            config: config.clone(),
+            agents: RwLock::new(agents(config, endpoints)?),
+            token: token::read(config)?,
+            user: User::read(config)?,
+            scope: config.scope()?,
+            sizes: config.sizes()?,
             paths: Paths::default(),
             reached: false.into(),
             reply_timeout: REPLY_TIMEOUT,
@@ -94,7 +94,7 @@ impl Client {
         for host in hosts(&agents) {
             let known = all.iter().filter(|agent| Arc::ptr_eq(&agent.slot.host, host)).count();
             let slots = (known..host.slots().agents()).map(|number| Slot { host: Arc::clone(host), number });
-            all.extend(slots.flat_map(|slot| Agent::new(&self.settings, slot)));
+            all.extend(slots.flat_map(|slot| Agent::new(&self.config, slot)));
         }
         let current = all.iter().position(|agent| agents.current().is_some_and(|it| Arc::ptr_eq(it, agent)));
         *agents = Arc::new(Pool::new(all, current.unwrap_or(0)));
@@ -113,8 +113,8 @@ impl Client {
     /// Formats the options that select the keyspace. Returns `None` if they all have their defaults.
     pub(crate) fn keyspace(&self) -> Option<String> {
         let route = [
-            ("path_prefix", self.settings.path_prefix.trim_matches('/')),
-            ("datacenter", self.settings.datacenter.as_deref().unwrap_or_default()),
+            ("path_prefix", self.config.path_prefix.trim_matches('/')),
+            ("datacenter", self.config.datacenter.as_deref().unwrap_or_default()),
         ];
         let scope = self.scope.options().filter(|(_, name)| *name != "default");
         let chosen = route.into_iter().filter(|(_, value)| !value.is_empty()).chain(scope);
@@ -127,7 +127,7 @@ impl Client {
         if endpoints.is_empty() {
             return Err(Error::invalid("the list of endpoints is empty; name at least one"));
         }
-        let agents = agents(&self.settings, endpoints)?;
+        let agents = agents(&self.config, endpoints)?;
         *self.agents.write().unwrap_or_else(PoisonError::into_inner) = agents;
         Ok(())
     }
@@ -214,7 +214,7 @@ impl Client {
     fn unresolved(&self, agent: &Agent) -> Option<Error> {
         let error = agent.slot.host.lookups.late(1)?;
         // An agent is unavailable if a call can't connect to it within `dial_timeout`, whichever step is slow.
-        if self.settings.timeout > self.settings.dial_timeout {
+        if self.config.timeout > self.config.dial_timeout {
             return Some(Error::new(ErrorKind::Unavailable, error.to_string()));
         }
         Some(error.into())
@@ -321,7 +321,7 @@ mod tests {
         // The operating system accepts connections, but no program reads from them.
         let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let endpoint = format!("http://{}", silent.local_addr().unwrap());
-        let mut client = Client::new(&Settings::default(), &[endpoint]).unwrap();
+        let mut client = Client::new(&ConsulConfig::default(), &[endpoint]).unwrap();
         client.reply_timeout = Duration::from_millis(50);
         for (request, retry) in [(Request::get("/"), Retry::Safe), (Request::put("/", ""), Retry::Ambiguous)] {
             let reply = timeout(Duration::from_secs(30), client.send(&request)).await;

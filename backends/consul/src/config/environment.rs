@@ -9,7 +9,7 @@ use kvdb_core::registry::Environment;
 use kvdb_core::{Options, Result, Secret};
 use kvdb_net::{invalid, parse_endpoints, uses_tls};
 
-use crate::config::Settings;
+use crate::config::ConsulConfig;
 
 pub(crate) fn read(endpoints: &[String], options: Options, environment: &Environment) -> Result<Options> {
     let options = with_tls(endpoints, options, environment)?;
@@ -43,7 +43,7 @@ fn with_user(options: Options, environment: &Environment) -> Options {
 
 fn with_tls(endpoints: &[String], mut options: Options, environment: &Environment) -> Result<Options> {
     // Invalid options and endpoints are reported later, when the store is opened.
-    let Ok(own) = Settings::read(&options) else {
+    let Ok(own) = ConsulConfig::read(&options) else {
         return Ok(options);
     };
     let Ok((agents, tls)) = own.servers(endpoints) else { return Ok(options) };

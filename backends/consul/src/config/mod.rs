@@ -3,7 +3,6 @@
 pub(crate) mod environment;
 pub(crate) mod scope;
 
-use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -13,20 +12,22 @@ use kvdb_net::{Endpoint, TlsOptions, invalid, parse_endpoints, uses_tls};
 use serde::Deserialize;
 
 use crate::config::scope::Scope;
-use crate::protocol::sizes::{KEY_BYTES, Sizes};
+use crate::protocol::sizes::{DEFAULT_BYTES, DEFAULT_OPS, KEY_BYTES, Sizes};
 
 /// The longest TTL of a session. No setting changes it.
 pub(crate) const LONGEST: Duration = Duration::from_secs(24 * 3600);
 /// The bounds of a TTL with Consul's default settings.
 pub(crate) const BOUNDS: (Duration, Duration) = (Duration::from_secs(10), LONGEST);
 
-/// The options of a Consul store. A URI or [`Options`] can set more, which the manual lists.
-/// [`FACTORY.open`](kvdb_core::registry::BackendFactory::open) opens a backend with any option.
+/// The options of a Consul store. Start from the default, set the fields that you need, and call [`ConsulConfig::open`].
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
+#[non_exhaustive]
 pub struct ConsulConfig {
     /// The ACL token that every request carries.
     pub acl_token: Option<Secret>,
+    /// A file that contains the ACL token, in place of `acl_token`. It is read again if the token is rejected.
+    pub acl_token_file: Option<PathBuf>,
     /// A PEM file with the CA certificates that verify the agents. Default: the system's trusted CAs.
     pub ca_file: Option<PathBuf>,
     /// A PEM file of the client's certificate; needs [`ConsulConfig::cert_key_file`].
@@ -55,12 +56,42 @@ pub struct ConsulConfig {
     /// The maximum bytes per second that a watch reads while its directory keeps changing. Consul sends the whole directory
     /// for each change. With the default of 8 MiB, a 2 MiB directory is read four times a second. 0 means no limit.
     pub watch_rate: u32,
+    /// The node that sessions belong to. Default: the agent's node; in another datacenter, one of its servers.
+    pub session_node: Option<String>,
+    /// Whether a lock's next holder must wait out the lock delay if the previous holder's session ended early. Default `true`.
+    pub lock_delay: bool,
+    /// Whether concurrent puts and gets share transactions. Default `false`.
+    pub batch: bool,
+    /// The path below which a gateway serves Consul, such as `/consul`.
+    pub path_prefix: String,
+    /// The user for a gateway's basic authentication.
+    pub username: Option<String>,
+    /// The password of `username`.
+    pub password: Option<Secret>,
+    /// A file that contains the password, in place of `password`. It is read again if the server rejects the password.
+    #[serde(skip)]
+    pub password_file: Option<PathBuf>,
+    /// The admin partition of Consul Enterprise.
+    pub partition: String,
+    /// The namespace of Consul Enterprise.
+    pub namespace: String,
+    /// The agents' `limits.txn_max_req_len`. Default: 512 KiB, or `max_value_bytes` if that is larger.
+    pub max_request_bytes: Option<usize>,
+    /// The agents' `limits.kv_max_value_size`. Default 512 KiB.
+    pub max_value_bytes: usize,
+    /// How many operations the agents allow in a transaction, from 64 to 128. Default 64.
+    pub max_txn_ops: usize,
+    /// The `timeout` that you pass to [`Handle::open`](kvdb_core::Handle::open). Here it decides whether a slow DNS
+    /// lookup is reported as `Timeout` or as `Unavailable`. Default 10 s.
+    #[serde(skip)]
+    pub timeout: Duration,
 }
 
 impl Default for ConsulConfig {
     fn default() -> Self {
         Self {
             acl_token: None,
+            acl_token_file: None,
             ca_file: None,
             cert_file: None,
             cert_key_file: None,
@@ -72,11 +103,52 @@ impl Default for ConsulConfig {
             dial_timeout: Duration::from_secs(5),
             watch_wait: Duration::from_secs(5),
             watch_rate: 8 << 20,
+            session_node: None,
+            lock_delay: true,
+            batch: false,
+            path_prefix: String::new(),
+            username: None,
+            password: None,
+            password_file: None,
+            partition: String::new(),
+            namespace: String::new(),
+            max_request_bytes: None,
+            max_value_bytes: DEFAULT_BYTES,
+            max_txn_ops: DEFAULT_OPS,
+            timeout: kvdb_net::DEFAULT_TIMEOUT,
         }
     }
 }
 
 impl ConsulConfig {
+    pub(crate) fn read(options: &Options) -> Result<Self> {
+        let config = options.backend_config()?;
+        reject_go_user(options)?;
+        Ok(Self {
+            password_file: options.password_file().map(Path::to_owned),
+            timeout: kvdb_net::timeout(options, kvdb_net::DEFAULT_TIMEOUT)?,
+            ..config
+        })
+    }
+
+    /// Returns a copy whose `password` was read from `password_file`, if that is set.
+    pub(crate) fn read_password_file(&self) -> Result<Self> {
+        let Some(file) = &self.password_file else { return Ok(self.clone()) };
+        if self.password.is_some() {
+            return Err(invalid("set `password` or `password_file`, not both"));
+        }
+        Ok(Self { password: Some(Secret::from_file(file)?), ..self.clone() })
+    }
+
+    pub(crate) fn scope(&self) -> Result<Scope> {
+        Scope { partition: self.partition.clone(), namespace: self.namespace.clone() }.checked()
+    }
+
+    pub(crate) fn sizes(&self) -> Result<Sizes> {
+        let Self { max_request_bytes, max_value_bytes, max_txn_ops, .. } = *self;
+        Sizes { max_request_bytes, max_value_bytes, max_txn_ops }.checked()
+    }
+
     fn tls_options(&self) -> Result<TlsOptions<'_>> {
         let server_name = match (self.server_name.as_deref(), self.ca_auth_address.as_deref()) {
             (Some(one), Some(other)) if one != other => {
@@ -136,92 +208,21 @@ impl ConsulConfig {
     }
 }
 
-/// All options. New ones go here, because applications can construct [`ConsulConfig`] with a struct literal.
-#[derive(Clone, Debug, Deserialize)]
-#[serde(default)]
-pub(crate) struct Settings {
-    #[serde(skip)]
-    config: ConsulConfig,
-    /// A file with the ACL token. It is reloaded when the token is rejected.
-    pub(crate) acl_token_file: Option<PathBuf>,
-    /// The node that sessions belong to.
-    pub(crate) session_node: Option<String>,
-    /// Whether a lock's next holder must wait out the lock delay if the previous holder's session ended early.
-    pub(crate) lock_delay: bool,
-    /// Whether concurrent puts and gets share transactions.
-    pub(crate) batch: bool,
-    /// The path below which a gateway serves Consul.
-    pub(crate) path_prefix: String,
-    /// The user for a gateway's basic authentication.
-    pub(crate) username: Option<String>,
-    pub(crate) password: Option<Secret>,
-    /// The file from which `password` was read.
-    #[serde(skip)]
-    pub(crate) password_file: Option<PathBuf>,
-    #[serde(skip)]
-    pub(crate) scope: Scope,
-    #[serde(skip)]
-    pub(crate) sizes: Sizes,
-    /// The `timeout` option.
-    #[serde(skip)]
-    pub(crate) timeout: Duration,
-}
+/// Rejects a user that was set under portworx/kvdb's option names. It is meant for Consul itself, not for a gateway
+/// (contract 13.20).
+fn reject_go_user(options: &Options) -> Result<()> {
+    #[derive(Deserialize)]
+    #[serde(deny_unknown_fields)]
+    struct WithoutUser {}
 
-impl Settings {
-    pub(crate) fn read(options: &Options) -> Result<Self> {
-        const USER: [&str; 2] = ["username", "password"];
-        let mut others = [names::<Self>(), names::<Scope>(), names::<Sizes>()].concat();
-        others.retain(|name| !USER.contains(name));
-        let rest = options.clone().except(&others);
-        // A user set under portworx/kvdb's option names is meant for Consul itself and must be rejected (contract 13.20).
-        // `for_local_use` ignores only those names, so an error here may come from a gateway user, which `ConsulConfig`
-        // must not see. Any other error recurs below.
-        let rest = match rest.for_local_use().backend_config::<ConsulConfig>() {
-            Ok(_) => rest,
-            Err(_) => rest.except(&USER),
-        };
-        Ok(Self {
-            config: rest.backend_config()?,
-            password_file: options.password_file().map(Path::to_owned),
-            scope: options.backend_config::<Scope>()?.checked()?,
-            sizes: options.backend_config::<Sizes>()?.checked()?,
-            timeout: kvdb_net::timeout(options, kvdb_net::DEFAULT_TIMEOUT)?,
-            ..options.backend_config()?
-        })
+    let mut others = names::<ConsulConfig>().to_vec();
+    others.retain(|name| !["username", "password"].contains(name));
+    let user = options.clone().except(&others).without("trusted_ca_file").without("client_cert_auth");
+    // `for_local_use` ignores only portworx/kvdb's names, so it fails for the user of a gateway.
+    if user.for_local_use().backend_config::<WithoutUser>().is_ok() {
+        user.backend_config::<WithoutUser>()?;
     }
-}
-
-impl From<&ConsulConfig> for Settings {
-    fn from(config: &ConsulConfig) -> Self {
-        Self {
-            config: config.clone(),
-            acl_token_file: None,
-            session_node: None,
-            lock_delay: true,
-            batch: false,
-            path_prefix: String::new(),
-            username: None,
-            password: None,
-            password_file: None,
-            scope: Scope::default(),
-            sizes: Sizes::default(),
-            timeout: kvdb_net::DEFAULT_TIMEOUT,
-        }
-    }
-}
-
-impl Default for Settings {
-    fn default() -> Self {
-        Self::from(&ConsulConfig::default())
-    }
-}
-
-impl Deref for Settings {
-    type Target = ConsulConfig;
-
-    fn deref(&self) -> &ConsulConfig {
-        &self.config
-    }
+    Ok(())
 }
 
 #[cfg(test)]

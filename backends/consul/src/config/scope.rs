@@ -7,18 +7,18 @@
 
 use kvdb_core::{ErrorKind, Result};
 use kvdb_net::invalid;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 use crate::error::{has_status, has_text};
 
-/// The partition and namespace. They are deserialized from the options and serialized into each transaction operation.
-#[derive(Clone, Debug, Default, Deserialize, Serialize)]
-#[serde(default, rename_all(serialize = "PascalCase"))]
+/// The partition and namespace. They are serialized into each transaction operation.
+#[derive(Clone, Debug, Default, Serialize)]
+#[serde(rename_all = "PascalCase")]
 pub(crate) struct Scope {
     #[serde(skip_serializing_if = "String::is_empty")]
-    partition: String,
+    pub(super) partition: String,
     #[serde(skip_serializing_if = "String::is_empty")]
-    namespace: String,
+    pub(super) namespace: String,
 }
 
 /// A request for the definition of a namespace or partition.

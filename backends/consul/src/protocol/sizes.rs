@@ -4,24 +4,22 @@ use std::ops::RangeInclusive;
 
 use kvdb_core::Result;
 use kvdb_net::invalid;
-use serde::Deserialize;
 
 /// The default of `limits.txn_max_req_len` and of `limits.kv_max_value_size`.
 pub(crate) const DEFAULT_BYTES: usize = 512 << 10;
 
 /// The maximum number of operations per transaction up to Consul 1.13. Later versions allow 128.
-const DEFAULT_OPS: usize = 64;
+pub(crate) const DEFAULT_OPS: usize = 64;
 
 /// The bytes reserved per operation for keys and JSON. A key can appear four times, fully escaped.
 const OP_ROOM: usize = 512;
 
 pub(crate) const KEY_BYTES: usize = 2 << 10;
 
-#[derive(Clone, Copy, Debug, Deserialize)]
-#[serde(default)]
+#[derive(Clone, Copy, Debug)]
 pub(crate) struct Sizes {
-    max_request_bytes: Option<usize>,
-    max_value_bytes: usize,
+    pub(crate) max_request_bytes: Option<usize>,
+    pub(crate) max_value_bytes: usize,
     pub(crate) max_txn_ops: usize,
 }
 

@@ -5,7 +5,7 @@ use std::sync::{Mutex, MutexGuard};
 
 use kvdb_net::locked;
 
-use crate::config::Settings;
+use crate::config::ConsulConfig;
 
 /// The sessions that this handle created recently. A put on a key that one of them holds can skip the session lookup.
 #[derive(Debug, Default)]
@@ -37,9 +37,9 @@ pub(crate) struct SessionNode {
 }
 
 impl SessionNode {
-    pub(crate) fn new(settings: &Settings) -> Self {
-        let name = settings.session_node.clone().filter(|name| !name.is_empty());
-        Self { may_change: name.is_none() && settings.datacenter.is_some(), name: Mutex::new(name) }
+    pub(crate) fn new(config: &ConsulConfig) -> Self {
+        let name = config.session_node.clone().filter(|name| !name.is_empty());
+        Self { may_change: name.is_none() && config.datacenter.is_some(), name: Mutex::new(name) }
     }
 
     pub(crate) fn name(&self) -> MutexGuard<'_, Option<String>> {

@@ -5,7 +5,7 @@ use kvdb_core::{AdminReply, AdminRequest, Options, Retry, Secret};
 use kvdb_servers::Tls;
 
 fn with_token(token: &str) -> ConsulConfig {
-    ConsulConfig { acl_token: Some(Secret::new(token)), ..ConsulConfig::default() }
+    with!(ConsulConfig::default(), acl_token = Some(Secret::new(token)))
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -95,19 +95,21 @@ async fn refusal_of(call: impl AsyncFn() -> kvdb_core::Result<()>) -> (ErrorKind
 async fn both_sides_must_show_a_certificate_that_the_other_trusts() {
     let own = Consul::start(ConsulSetup::default().tls(Tls::Mutual)).unwrap();
     let certs = own.certs().unwrap();
-    let config = |ca: std::path::PathBuf, client: Option<kvdb_servers::CertFiles>| ConsulConfig {
-        ca_file: Some(ca),
-        cert_file: client.as_ref().map(|files| files.cert.clone()),
-        cert_key_file: client.map(|files| files.key),
-        ..ConsulConfig::default()
+    let config = |ca: std::path::PathBuf, client: Option<kvdb_servers::CertFiles>| {
+        with!(
+            ConsulConfig::default(),
+            ca_file = Some(ca),
+            cert_file = client.as_ref().map(|files| files.cert.clone()),
+            cert_key_file = client.map(|files| files.key)
+        )
     };
     let good = config(certs.ca(), Some(certs.client_files()));
-    let named = |name: &str| ConsulConfig { server_name: Some(name.into()), ..good.clone() };
+    let named = |name: &str| with!(good.clone(), server_name = Some(name.into()));
     let key = Key::from("k");
     for config in [
         good.clone(),
         named("server.dc1.consul"),
-        ConsulConfig { insecure_skip_verify: true, ..config(certs.foreign_ca(), Some(certs.client_files())) },
+        with!(config(certs.foreign_ca(), Some(certs.client_files())), insecure_skip_verify = true),
     ] {
         let store = open_at(&own.endpoints(), &config).await;
         drop(written(&store, vec![], put(&key, "1")).await);
@@ -131,7 +133,7 @@ async fn both_sides_must_show_a_certificate_that_the_other_trusts() {
         }
     }
     let expired = Consul::start(ConsulSetup::default().tls(Tls::Server).expired_server()).unwrap();
-    let config = ConsulConfig { ca_file: Some(expired.certs().unwrap().ca()), ..ConsulConfig::default() };
+    let config = with!(ConsulConfig::default(), ca_file = Some(expired.certs().unwrap().ca()));
     let store = open_at(&expired.endpoints(), &config).await;
     let error = store.get(&key, &Read::default()).await.unwrap_err();
     assert_eq!(*error.kind(), ErrorKind::Unauthenticated);

@@ -65,7 +65,7 @@ async fn the_endpoints_can_be_read_and_set() {
 #[ignore = "needs: consul; run: gate"]
 async fn a_datacenter_can_be_named() {
     let key = Key::from(format!("{}k", prefix()));
-    let named = |name: &str| ConsulConfig { datacenter: Some(name.into()), ..ConsulConfig::default() };
+    let named = |name: &str| with!(ConsulConfig::default(), datacenter = Some(name.into()));
     let store = open_at(&server().endpoints(), &named("dc1")).await;
     let entry = written(&store, vec![], put(&key, "1")).await;
     assert_eq!(get(&store, &key).await, Some(entry));

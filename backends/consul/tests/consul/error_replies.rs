@@ -55,7 +55,7 @@ async fn a_write_that_the_servers_certainly_refused_is_safe_to_repeat() {
 
 async fn a_watch_outlives(refusal: (u16, &'static str)) {
     let gateway = Gateway::start();
-    let store = gateway.open(&ConsulConfig { datacenter: Some("dc1".into()), ..ConsulConfig::default() }).await;
+    let store = gateway.open(&with!(ConsulConfig::default(), datacenter = Some("dc1".into()))).await;
     let key = Key::from(format!("{}k", prefix()));
     let mut feed = watch(&store, KeyRange::single(key.clone()), None).await;
     gateway.reply(move |_| Some(refusal));

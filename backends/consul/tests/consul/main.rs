@@ -22,6 +22,7 @@ mod reads;
 mod request_counts;
 mod shared_server;
 mod tokens;
+mod typed_config;
 mod unhealthy_agents;
 mod watch_traffic;
 mod watches;
@@ -38,7 +39,7 @@ use kvdb_core::{
 };
 use kvdb_servers::{Consul, ConsulSetup, Proxy};
 use kvdb_test_helpers::calls::*;
-use kvdb_test_helpers::until;
+use kvdb_test_helpers::{until, with};
 
 /// How long a test waits for something that must happen.
 const SOON: Duration = Duration::from_secs(60);

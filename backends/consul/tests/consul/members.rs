@@ -15,7 +15,7 @@ async fn operator(own: &Consul, agent: usize) -> ConsulBackend {
     // A new cluster refuses policies until it has left the legacy mode of ACLs.
     until("tokens can be made", async || own.token_with("").is_ok()).await;
     let acl_token = Some(Secret::new(own.token_with(r#"operator = "read""#).unwrap()));
-    open_at(&own.endpoints()[agent..=agent], &ConsulConfig { acl_token, ..ConsulConfig::default() }).await
+    open_at(&own.endpoints()[agent..=agent], &with!(ConsulConfig::default(), acl_token = acl_token)).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -32,7 +32,7 @@ mod deployments {
     #[ignore = "needs: consul; run: soak-timing"]
     async fn a_second_datacenter_is_healthy_through_a_server_and_a_client_agent() {
         let [first, _second] = Consul::two_datacenters(ConsulSetup::default()).unwrap();
-        let config = ConsulConfig { datacenter: Some("dc2".into()), ..ConsulConfig::default() };
+        let config = with!(ConsulConfig::default(), datacenter = Some("dc2".into()));
         for agent in [&first, &first.client_agent().unwrap()] {
             assert_eq!(healthy(&open_at(&agent.endpoints(), &config).await).await, (1, 1));
         }

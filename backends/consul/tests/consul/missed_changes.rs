@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 
 /// No query ends by its wait time during a test.
 fn patient() -> ConsulConfig {
-    ConsulConfig { watch_wait: Duration::from_secs(600), ..ConsulConfig::default() }
+    with!(ConsulConfig::default(), watch_wait = Duration::from_secs(600))
 }
 
 /// Fills a directory with the key `k` and the tombstone of another one.

@@ -39,7 +39,7 @@ impl Stock {
 
     async fn open_with(&self, rules: &str) -> ConsulBackend {
         let acl_token = Some(Secret::new(self.server.token_with(rules).unwrap()));
-        open_at(&self.server.endpoints(), &ConsulConfig { acl_token, ..ConsulConfig::default() }).await
+        open_at(&self.server.endpoints(), &with!(ConsulConfig::default(), acl_token = acl_token)).await
     }
 }
 
@@ -171,7 +171,7 @@ async fn an_agent_at_its_limit_is_reported_with_the_setting() {
 #[ignore = "needs: consul; run: gate"]
 async fn dropped_watches_do_not_use_up_the_connections_of_the_host() {
     let stock = Stock::start(ConsulSetup::default());
-    let config = ConsulConfig { watch_wait: Duration::from_secs(600), ..ConsulConfig::default() };
+    let config = with!(ConsulConfig::default(), watch_wait = Duration::from_secs(600));
     let store = open_at(&stock.server.endpoints(), &config).await;
     for _ in 0..250 {
         let mut feed = watch(&store, KeyRange::single("app/theirs".into()), None).await;

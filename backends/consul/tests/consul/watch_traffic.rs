@@ -30,7 +30,7 @@ impl Counted {
             kvdb::connect(&format!("consul://127.0.0.1:{direct}/app?timeout=60s&acl_token={master}")).await.unwrap();
         let rules = r#"key_prefix "app/d/" { policy = "list" } key "app/big" { policy = "read" }"#;
         let acl_token = stock.server.token().map(|_| Secret::new(stock.server.token_with(rules).unwrap()));
-        let config = ConsulConfig { watch_wait, acl_token, ..ConsulConfig::default() };
+        let config = with!(ConsulConfig::default(), watch_wait = watch_wait, acl_token = acl_token);
         Self { store: open_at(&stock.server.endpoints(), &config).await, stock, writer }
     }
 

@@ -54,7 +54,7 @@ async fn changes_while_the_agent_is_gone_are_delivered_in_one_batch() {
 #[ignore = "needs: consul; run: soak-timing"]
 async fn a_connection_that_died_unnoticed_is_given_up() {
     let gateway = gateway::Gateway::start();
-    let store = gateway.open(&ConsulConfig { watch_wait: Duration::from_secs(1), ..ConsulConfig::default() }).await;
+    let store = gateway.open(&with!(ConsulConfig::default(), watch_wait = Duration::from_secs(1))).await;
     let prefix = prefix();
     let mut feed = watch(&store, KeyRange::prefix(prefix.as_bytes()), None).await;
     // Only blocking queries get no reply.
@@ -101,7 +101,7 @@ async fn after_the_index_went_back_the_current_state_is_delivered() {
     let server = own.member(0).unwrap();
     let queries = || server.client_proxy().unwrap().requests("GET", "/v1/kv/d/");
     // An open query ends at once, not after its wait time.
-    let config = ConsulConfig { watch_wait: Duration::from_secs(600), ..ConsulConfig::default() };
+    let config = with!(ConsulConfig::default(), watch_wait = Duration::from_secs(600));
     let store = open_at(&own.endpoints(), &config).await;
     let (kept, lost, back) = (Key::from("d/kept"), Key::from("d/lost"), Key::from("d/back"));
     drop(commit(&store, vec![], vec![put(&kept, "1"), put(&back, "1")]).await);
@@ -129,7 +129,7 @@ async fn after_the_index_went_back_the_current_state_is_delivered() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs: consul; run: gate"]
 async fn a_directory_that_changes_all_the_time_is_read_a_few_times_a_second() {
-    let config = ConsulConfig { watch_rate: 2_000, ..ConsulConfig::default() };
+    let config = with!(ConsulConfig::default(), watch_rate = 2_000);
     let store = open_at(&server().endpoints(), &config).await;
     let prefix = prefix();
     let key = Key::from(format!("{prefix}large"));

@@ -21,6 +21,7 @@ mod shared_server;
 mod single_node;
 mod size_limits;
 mod transactions;
+mod typed_config;
 mod unhealthy_members;
 mod users;
 mod watches;

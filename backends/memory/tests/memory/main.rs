@@ -9,6 +9,7 @@ use kvdb_core::{Backend, Batch, Change, ErrorKind, Guard, KeyRange, Options, Out
 use kvdb_memory::{Clock, ManualClock};
 use kvdb_memory::{FACTORY, MemoryBackend, MemoryConfig};
 use kvdb_test_helpers::checks::{self, batch, feed, gone, key, kind, put, put_leased, read, step, write};
+use kvdb_test_helpers::with;
 
 fn config() -> MemoryConfig {
     MemoryConfig::default()
@@ -111,7 +112,7 @@ async fn the_reaper_ends_with_its_store() {
 
 #[tokio::test]
 async fn history_is_bounded_by_revisions() {
-    let store = MemoryBackend::new(&MemoryConfig { history_revisions: 100, ..config() });
+    let store = MemoryBackend::new(&with!(config(), history_revisions = 100));
     let spec = WatchSpec::new(KeyRange::all(), None, false);
     let mut slow = store.watch(&spec).await.unwrap();
     for _ in 0..1000 {
@@ -121,7 +122,7 @@ async fn history_is_bounded_by_revisions() {
     assert!(past(901).await.is_ok(), "a hundred revisions are kept");
     assert!(matches!(kind(past(800).await).await, ErrorKind::Compacted { .. }), "and not many more");
     assert!(matches!(kind(step(&mut slow).await).await, ErrorKind::Compacted { .. }));
-    let unbounded = MemoryBackend::new(&MemoryConfig { history_revisions: 0, ..config() });
+    let unbounded = MemoryBackend::new(&with!(config(), history_revisions = 0));
     for _ in 0..12_000 {
         write(&unbounded, vec![put("a", "v")]).await;
     }
@@ -131,7 +132,7 @@ async fn history_is_bounded_by_revisions() {
 #[tokio::test]
 async fn history_is_bounded_by_age() {
     let clock = Arc::new(ManualClock::new());
-    let config = MemoryConfig { history_age: Some(Duration::from_secs(60)), history_revisions: 0, ..config() };
+    let config = with!(config(), history_age = Some(Duration::from_secs(60)), history_revisions = 0);
     let store = MemoryBackend::with_clock(&config, Arc::clone(&clock) as Arc<dyn Clock>);
     for _ in 0..10 {
         write(&store, vec![put("a", "v")]).await;

@@ -130,8 +130,8 @@ async fn over_several_failovers_revisions_rise_and_a_watch_misses_nothing() {
 #[ignore = "needs: postgres; run: soak-timing"]
 async fn a_replaced_server_that_comes_back_is_left_for_good() {
     let servers = Postgres::start(PostgresSetup::default().nodes(2)).unwrap();
-    let config = PostgresConfig { connections: 1, ..impatient_owner() };
-    let patient = open(&servers, &PostgresConfig { dial_timeout: SOON, ..config.clone() }).await;
+    let config = with!(impatient_owner(), connections = 1);
+    let patient = open(&servers, &with!(config.clone(), dial_timeout = SOON)).await;
     let kept = write(&patient, "kept", "1").await;
     patient.close().await.unwrap();
     let store = open(&servers, &config).await;
@@ -190,7 +190,7 @@ async fn writes_go_on_while_others_still_wait_for_a_connection_that_is_dead() {
     let port = server().member(0).unwrap().port();
     let proxies = [Proxy::start(port).unwrap(), Proxy::start(port).unwrap()];
     let endpoints = proxies.each_ref().map(|proxy| format!("127.0.0.1:{}", proxy.port()));
-    let config = PostgresConfig { connections: 1, ..owner() };
+    let config = with!(owner(), connections = 1);
     let store = PostgresBackend::open(&endpoints, &config).await.unwrap();
     // The second endpoint would overtake a slow login at the first one.
     proxies[1].cut().unwrap();

@@ -9,7 +9,7 @@ use super::*;
 #[ignore = "needs: postgres; run: gate"]
 async fn the_password_file_is_read_again_after_a_refusal() {
     let server = Postgres::start(PostgresSetup::default().auth()).unwrap();
-    let config = PostgresConfig { username: Some("app".to_owned()), ..owner() };
+    let config = with!(owner(), username = Some("app".to_owned()));
     let run = |text: &str| sql(&server, &config, text);
     run("CREATE ROLE app LOGIN PASSWORD 'old'; CREATE SCHEMA @ AUTHORIZATION app");
     let file = tempfile::NamedTempFile::new().unwrap();

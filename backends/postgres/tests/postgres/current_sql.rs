@@ -30,7 +30,7 @@ const FUNCTIONS: &str = "SELECT prosrc, concat(
 #[ignore = "needs: postgres; run: gate"]
 async fn the_file_has_the_functions_of_a_migrated_store() {
     let server = Postgres::start(PostgresSetup::default()).unwrap();
-    get(&open(&server, &PostgresConfig { schema: "kvdb".to_owned(), ..owner() }).await, "a").await;
+    get(&open(&server, &with!(owner(), schema = "kvdb".to_owned())).await, "a").await;
     let admin = neighbour(&server.endpoints()[0]).await;
     admin.batch_execute("SET search_path = kvdb").await.unwrap();
 

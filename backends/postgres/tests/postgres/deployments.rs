@@ -69,7 +69,7 @@ async fn sessions_are_bounded_without_pg_stat_activity() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs: postgres; run: soak-timing"]
 async fn abandoned_sessions_count_while_a_table_is_locked() {
-    let config = PostgresConfig { connections: 2, application_name: "locked_out".to_owned(), ..owner() };
+    let config = with!(owner(), connections = 2, application_name = "locked_out".to_owned());
     let (store, endpoint) = (open(server(), &config).await, &server().endpoints()[0]);
     let (admin, app) = (neighbour(endpoint).await, neighbour(endpoint).await);
     write(&store, "a", "1").await;
@@ -91,7 +91,7 @@ async fn a_client_that_stops_during_a_large_reply_does_not_block_writers_for_eve
     let pooler = server().pgbouncer().unwrap();
     let app = neighbour(&server().endpoints()[0]).await;
     for (endpoints, create) in [(server().endpoints(), false), (vec![pooler.endpoint()], true)] {
-        let config = PostgresConfig { create, ..owner() };
+        let config = with!(owner(), create = if create { Create::AtOnce } else { Create::Never });
         create_released(server(), &config);
         let store = open(server(), &config).await;
         write(&store, "large", &"x".repeat(16 << 20)).await;

@@ -26,7 +26,7 @@ async fn the_primary_is_found_behind_a_standby_and_a_frozen_server() {
     let servers = Postgres::start(PostgresSetup::default().nodes(3).tls(Tls::Server)).unwrap();
     servers.member(2).unwrap().pause().unwrap();
     let ca_file = Some(servers.certs().unwrap().ca());
-    let config = PostgresConfig { sslmode: Some(SslMode::VerifyFull), ca_file, ..owner() };
+    let config = with!(owner(), sslmode = Some(SslMode::VerifyFull), ca_file = ca_file);
     let store = PostgresBackend::open(&one_name(&ports(&servers, &[1, 2, 0])), &config).await.unwrap();
     write(&store, "a", "1").await;
 }
@@ -35,7 +35,7 @@ async fn the_primary_is_found_behind_a_standby_and_a_frozen_server() {
 #[ignore = "needs: postgres; run: gate"]
 async fn the_refusal_of_the_primary_is_reported_and_not_that_of_a_standby() {
     let servers = Postgres::start(PostgresSetup::default().nodes(2)).unwrap();
-    let error = refused(&one_name(&ports(&servers, &[0, 1])), &PostgresConfig { create: false, ..owner() }).await;
+    let error = refused(&one_name(&ports(&servers, &[0, 1])), &with!(owner(), create = Create::Never)).await;
     assert_eq!(error, ErrorKind::StoreNotFound, "{error}");
 }
 
@@ -78,7 +78,7 @@ async fn connections_stay_open_when_the_name_gets_another_address_of_the_server(
 #[ignore = "needs: postgres; run: soak-timing"]
 async fn a_standby_with_the_same_name_does_not_raise_the_limit_of_sessions() {
     let servers = Postgres::start(PostgresSetup::default().nodes(2)).unwrap();
-    let config = PostgresConfig { connections: 1, ..owner() };
+    let config = with!(owner(), connections = 1);
     let store = PostgresBackend::open(&one_name(&ports(&servers, &[0, 1])), &config).await.unwrap();
     write(&store, "a", "1").await;
     let admin = super::shared_server::neighbour(&servers.endpoints()[0]).await;

@@ -18,7 +18,7 @@ impl Vanished {
     async fn new(options: Options) -> Self {
         let name = owner().schema;
         server().psql(0, "postgres", &format!("CREATE DATABASE {name}")).unwrap();
-        let config = PostgresConfig { database: Some(name.clone()), schema: name.clone(), ..owner() };
+        let config = with!(owner(), database = Some(name.clone()), schema = name.clone());
         write(&open(server(), &config).await, "a", "old").await;
         let options = options.username(Postgres::OWNER.0).set("database", &name).set("schema", &name);
         let backend = kvdb_postgres::FACTORY.open(&server().endpoints(), &options).await.unwrap();
@@ -105,7 +105,7 @@ async fn disconnected_after(server: &Cluster, statements: &str) -> Handle {
     write(&open(server, &config).await, "a", "1").await;
     let run = |text: &str| sql(server, &config, text);
     run("CREATE ROLE app@ LOGIN; GRANT USAGE ON SCHEMA @ TO app@; GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA @ TO app@");
-    let role = PostgresConfig { username: Some(format!("app{}", config.schema)), ..config.clone() };
+    let role = with!(config.clone(), username = Some(format!("app{}", config.schema)));
     let kv = handle(server, &role, Options::new()).await;
     assert!(kv.get("a").await.unwrap().is_some());
     run(statements);

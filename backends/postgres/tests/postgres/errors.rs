@@ -11,11 +11,11 @@ async fn a_wrong_password_and_an_unknown_database_name_the_option() {
     let right = owner();
     write(&open(&server, &right).await, "a", "1").await;
     for password in [None, Some(Secret::new("guessed"))] {
-        let error = refused(&server.endpoints(), &PostgresConfig { password, ..right.clone() }).await;
+        let error = refused(&server.endpoints(), &with!(right.clone(), password = password)).await;
         assert_eq!((error.kind(), error.retry()), (&ErrorKind::Unauthenticated, Retry::Never), "{error:?}");
         assert!(error.to_string().contains("`password`") && !format!("{error:?}").contains("guessed"), "{error:?}");
     }
-    let error = refused(&server.endpoints(), &PostgresConfig { database: Some("shop".to_owned()), ..right }).await;
+    let error = refused(&server.endpoints(), &with!(right, database = Some("shop".to_owned()))).await;
     assert_eq!(*error.kind(), ErrorKind::InvalidConfig);
     assert!(error.to_string().contains("shop") && error.to_string().contains("create it"), "{error}");
 }
@@ -28,7 +28,7 @@ async fn a_role_needs_the_rights_of_the_script_and_no_more() {
     server
         .psql(0, "postgres", &format!("CREATE ROLE {role} LOGIN; REVOKE CREATE ON DATABASE postgres FROM PUBLIC"))
         .unwrap();
-    let app = PostgresConfig { username: Some(role.clone()), ..config.clone() };
+    let app = with!(config.clone(), username = Some(role.clone()));
 
     let error = refused(&server.endpoints(), &app).await;
     assert_eq!(*error.kind(), ErrorKind::PermissionDenied, "it cannot create the store: {error:?}");
@@ -63,7 +63,7 @@ async fn a_store_of_a_later_version_is_left_alone() {
 #[tokio::test]
 #[ignore = "needs: postgres; run: gate"]
 async fn without_create_a_missing_store_stays_missing() {
-    let config = PostgresConfig { create: false, ..owner() };
+    let config = with!(owner(), create = Create::Never);
     let error = refused(&server().endpoints(), &config).await;
     assert_eq!(*error.kind(), ErrorKind::StoreNotFound, "{error:?}");
 }
@@ -71,7 +71,7 @@ async fn without_create_a_missing_store_stays_missing() {
 #[tokio::test]
 #[ignore = "needs: postgres; run: gate"]
 async fn a_schema_can_be_called_like_a_word_of_sql() {
-    let store = open(server(), &PostgresConfig { schema: "user".to_owned(), ..owner() }).await;
+    let store = open(server(), &with!(owner(), schema = "user".to_owned())).await;
     let mut feed = watch(&store, KeyRange::all(), None).await;
     write(&store, "a", "1").await;
     assert_eq!(changes(&mut feed).await.len(), 1);
@@ -161,7 +161,7 @@ async fn a_watch_that_has_read_lost_writes_starts_again() {
 #[ignore = "needs: postgres; run: gate"]
 async fn a_server_without_free_connections_reports_which_number_to_raise() {
     let server = Postgres::start(PostgresSetup::default().config("max_connections = 5")).unwrap();
-    let config = PostgresConfig { connections: 1, ..owner() };
+    let config = with!(owner(), connections = 1);
     let mut stores = Vec::new();
     let error = loop {
         let store = open(&server, &config).await;
@@ -174,7 +174,7 @@ async fn a_server_without_free_connections_reports_which_number_to_raise() {
     assert_eq!((error.kind(), error.retry()), (&ErrorKind::Unavailable, Retry::Safe), "{error:?}");
     assert!(error.to_string().contains("max_connections"), "{error}");
     // Other handles still work, even if they could use more connections.
-    let greedy = open(&server, &PostgresConfig { connections: 4, ..config }).await;
+    let greedy = open(&server, &with!(config, connections = 4)).await;
     drop(stores);
     until("a connection is free", async || greedy.get(&Key::from("a"), &Read::default()).await.is_ok()).await;
 }

@@ -67,7 +67,7 @@ async fn a_password_that_a_pooler_refuses_is_no_outage() {
 #[ignore = "needs: postgres; run: gate"]
 async fn another_protocol_is_an_outage_for_an_open_handle() {
     let server = Postgres::start(PostgresSetup::default().tls(Tls::Server)).unwrap();
-    let config = PostgresConfig { sslmode: Some(SslMode::Require), ..owner() };
+    let config = with!(owner(), sslmode = Some(SslMode::Require));
     for reply in ["", "HTTP/1.1 502 Bad Gateway\r\n\r\n", "Service Unavailable\n"] {
         let proxy = Proxy::start(server.member(0).unwrap().port()).unwrap();
         let endpoints = [format!("127.0.0.1:{}", proxy.port()), gateway(reply.into()).await];

@@ -22,7 +22,7 @@ fn hide(server: &Cluster, way: &str) -> PostgresConfig {
     sql(server, &config, "CREATE DATABASE @ OWNER @_app");
     sql_in_own_database(server, &config, way);
     let name = Some(config.schema.clone());
-    PostgresConfig { username: name.clone(), database: name, sslmode: Some(SslMode::Disable), ..config }
+    with!(config, username = name.clone(), database = name, sslmode = Some(SslMode::Disable))
 }
 
 fn sql_in_own_database(server: &Cluster, config: &PostgresConfig, text: &str) {
@@ -59,7 +59,7 @@ async fn a_slow_write_succeeds() {
 #[ignore = "needs: postgres; run: soak-timing"]
 async fn an_idle_session_that_the_network_has_lost_does_not_count() {
     let server = Postgres::start(PostgresSetup::default()).unwrap();
-    let configs = WAYS.map(|way| PostgresConfig { connections: 1, ..hide(&server, way) });
+    let configs = WAYS.map(|way| with!(hide(&server, way), connections = 1));
     join_all(WAYS.iter().zip(&configs).map(async |(way, config)| {
         let network = Relay::start(server.member(0).unwrap().port(), false).await;
         let store = PostgresBackend::open(std::slice::from_ref(&network.endpoint), config).await.unwrap();
@@ -85,7 +85,7 @@ pub(super) async fn sessions_are_bounded(way: &str, outage: Duration) {
     servers.member(1).unwrap().kill().unwrap();
     let start = tokio::time::Instant::now();
     while start.elapsed() < outage {
-        let short_lived = PostgresConfig { application_name: "short".to_owned(), ..config.clone() };
+        let short_lived = with!(config.clone(), application_name = "short".to_owned());
         let short_lived = open(&servers, &short_lived).await;
         let writes = [&store, &short_lived].map(|store| timeout(MOMENT, commit(store, Vec::new(), put("a", "", None))));
         tokio::join!(join_all(writes), sleep(MOMENT));

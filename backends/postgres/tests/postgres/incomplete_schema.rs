@@ -140,7 +140,7 @@ async fn a_missing_index_is_an_outage_for_an_owner_that_cannot_read_the_catalog_
     run("postgres", "CREATE ROLE @ LOGIN");
     run("postgres", "CREATE DATABASE @ OWNER @");
     run(&name, "REVOKE ALL ON pg_index FROM PUBLIC");
-    let config = PostgresConfig { username: Some(name.clone()), database: Some(name.clone()), ..owner() };
+    let config = with!(owner(), username = Some(name.clone()), database = Some(name.clone()));
     let client = Connected::to(&server().endpoints(), config).await;
     run(&name, &format!("DROP INDEX {}.log_key", client.config.schema));
     assert_unavailable(client.all_calls().await, "lacks the index log_key.");
@@ -187,8 +187,11 @@ async fn the_error_of_a_truncated_store_names_the_section_whose_cure_works() {
     for is_migrated in [true, false] {
         let config = owner();
         create_at_level(server(), &config, 3);
-        let client =
-            Connected::to(&server().endpoints(), PostgresConfig { create: is_migrated, ..config.clone() }).await;
+        let client = Connected::to(
+            &server().endpoints(),
+            with!(config.clone(), create = if is_migrated { Create::AtOnce } else { Create::Never }),
+        )
+        .await;
         client.run("TRUNCATE @.log, @.meta, @.head, @.flushed, @.leases, @.deadlines, @.lost");
         assert_unavailable(client.reads().await, SECTION);
         assert_unavailable(vec![Err(refused(&server().endpoints(), &config).await)], SECTION);
@@ -222,7 +225,7 @@ async fn a_store_that_has_its_functions_but_not_its_tables_is_unavailable() {
 #[ignore = "needs: postgres; run: gate"]
 async fn an_empty_store_of_an_earlier_level_is_not_read_or_opened() {
     for level in 1..=3 {
-        let config = PostgresConfig { create: false, ..owner() };
+        let config = with!(owner(), create = Create::Never);
         create_at_level(server(), &config, level);
         let client = Connected::to(&server().endpoints(), config).await;
         let mut feed = watch(&client.store, KeyRange::all(), None).await;
@@ -234,7 +237,7 @@ async fn an_empty_store_of_an_earlier_level_is_not_read_or_opened() {
             }
         };
         assert_unavailable(vec![Err(ended)], "flushed");
-        let migrating = PostgresConfig { create: true, ..client.config.clone() };
+        let migrating = with!(client.config.clone(), create = Create::AtOnce);
         assert_unavailable(vec![Err(refused(&server().endpoints(), &migrating).await)], "meta");
     }
 }
@@ -265,7 +268,11 @@ async fn a_store_that_an_earlier_restore_has_broken_names_its_repair() {
     let run = |text: &str| sql(server(), &config, text);
     run("ALTER TABLE @.deadlines DROP CONSTRAINT deadlines_pkey; INSERT INTO @.deadlines TABLE @.deadlines");
     for create in [false, true] {
-        let error = refused(&server().endpoints(), &PostgresConfig { create, ..config.clone() }).await;
+        let error = refused(
+            &server().endpoints(),
+            &with!(config.clone(), create = if create { Create::AtOnce } else { Create::Never }),
+        )
+        .await;
         assert_unavailable(vec![Err(error)], "primary key");
     }
     run("DELETE FROM @.deadlines; ALTER TABLE @.deadlines ADD PRIMARY KEY (lease)");
@@ -291,7 +298,7 @@ async fn maintenance_is_not_mistaken_for_a_restore_directly_or_behind_a_pooler()
     owning.run(
         "CREATE ROLE app@ LOGIN; GRANT USAGE ON SCHEMA @ TO app@; GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA @ TO app@",
     );
-    let role = PostgresConfig { username: Some(format!("app{}", config.schema)), ..config.clone() };
+    let role = with!(config.clone(), username = Some(format!("app{}", config.schema)));
     let granted = Connected::to(&server().endpoints(), role).await;
     let admin = neighbour(&server().endpoints()[0]).await;
     let maintenance = async {

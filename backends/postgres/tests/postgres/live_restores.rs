@@ -411,12 +411,7 @@ async fn revisions_jump_after_a_restore_although_the_owner_cannot_see_the_files_
     let shop = Shop::without_tables().await;
     shop.sql("CREATE ROLE app LOGIN; ALTER DATABASE shop OWNER TO app");
     shop.sql("REVOKE ALL ON FUNCTION pg_relation_filenode FROM PUBLIC");
-    let config = PostgresConfig {
-        username: Some("app".to_owned()),
-        database: Some("shop".to_owned()),
-        connections: 1,
-        ..owner()
-    };
+    let config = with!(owner(), username = Some("app".to_owned()), database = Some("shop".to_owned()), connections = 1);
     let store = open(&shop.0, &config).await;
     write(&store, "a", "dumped").await;
     shop.run(&format!("pg_dump --format=custom --schema={} --file=backup shop", config.schema)).await;

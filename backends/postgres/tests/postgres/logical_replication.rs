@@ -42,7 +42,11 @@ impl Move {
         if let Some(level) = level {
             server.psql(0, "blue", &create_statements(level).replace('@', "kvdb")).unwrap();
         }
-        let source = open(&server, &PostgresConfig { create: level.is_none(), ..config("blue") }).await;
+        let source = open(
+            &server,
+            &with!(config("blue"), create = if level.is_none() { Create::AtOnce } else { Create::Never }),
+        )
+        .await;
         write(&source, "setting", "1").await;
         let (lease, _) = source.grant(HOUR).await.unwrap();
         commit(&source, Vec::new(), put("session", "1", Some(&lease))).await.unwrap();
@@ -70,7 +74,7 @@ impl Move {
 
     /// Opens a client of the copy that would migrate it and raise its history limit.
     async fn copy(&self) -> PostgresBackend {
-        open(&self.server, &PostgresConfig { history_revisions: 50_000, ..config("green") }).await
+        open(&self.server, &with!(config("green"), history_revisions = 50_000)).await
     }
 
     async fn handle(&self, database: &str, username: &str) -> Handle {
@@ -95,7 +99,7 @@ impl Move {
 }
 
 fn config(database: &str) -> PostgresConfig {
-    PostgresConfig { database: Some(database.to_owned()), schema: "kvdb".to_owned(), ..owner() }
+    with!(owner(), database = Some(database.to_owned()), schema = "kvdb".to_owned())
 }
 
 #[tokio::test]

@@ -6,7 +6,7 @@ use super::*;
 #[ignore = "needs: postgres; run: gate"]
 async fn a_transaction_that_stays_open_elsewhere_neither_blocks_writes_nor_lets_tables_grow() {
     let (server, config) = (Postgres::start(PostgresSetup::default()).unwrap(), owner());
-    let store = open(&server, &PostgresConfig { history_revisions: 100, ..config.clone() }).await;
+    let store = open(&server, &with!(config.clone(), history_revisions = 100)).await;
     write(&store, "a", "0").await;
     let endpoint = server.endpoints().remove(0);
     let (host, port) = endpoint.rsplit_once(':').unwrap();

@@ -29,6 +29,7 @@ mod relay;
 mod restores;
 mod shared_server;
 mod tls;
+mod typed_config;
 mod watch_polling;
 
 use std::sync::OnceLock;
@@ -39,9 +40,9 @@ use kvdb_core::{
     Backend, Batch, Change, Changes, Entry, Error, Feed, Guard, Key, KeyRange, LeaseId, Op, OpResult, Outcome, Read,
     Revision, Scan, Secret, WatchSpec,
 };
-use kvdb_postgres::{PostgresBackend, PostgresConfig};
+use kvdb_postgres::{Create, PostgresBackend, PostgresConfig};
 use kvdb_servers::{Cluster, Postgres, PostgresSetup};
-use kvdb_test_helpers::until;
+use kvdb_test_helpers::{until, with};
 
 /// How long a test waits for something that must happen.
 const SOON: Duration = Duration::from_secs(60);
@@ -54,19 +55,19 @@ fn server() -> &'static Postgres {
 
 /// The options of the owner, with a new schema for each call.
 fn owner() -> PostgresConfig {
-    PostgresConfig {
-        username: Some(Postgres::OWNER.0.to_owned()),
-        password: Some(Secret::new(Postgres::OWNER.1)),
-        database: Some("postgres".to_owned()),
-        schema: format!("t{:016x}", rand::random::<u64>()),
-        dial_timeout: SOON,
-        ..PostgresConfig::default()
-    }
+    with!(
+        PostgresConfig::default(),
+        username = Some(Postgres::OWNER.0.to_owned()),
+        password = Some(Secret::new(Postgres::OWNER.1)),
+        database = Some("postgres".to_owned()),
+        schema = format!("t{:016x}", rand::random::<u64>()),
+        dial_timeout = SOON
+    )
 }
 
 /// The options of the owner for a test that freezes a server, where an attempt to connect must end soon.
 fn impatient_owner() -> PostgresConfig {
-    PostgresConfig { dial_timeout: PostgresConfig::default().dial_timeout, ..owner() }
+    with!(owner(), dial_timeout = PostgresConfig::default().dial_timeout)
 }
 
 async fn open(cluster: &Cluster, config: &PostgresConfig) -> PostgresBackend {

@@ -5,7 +5,7 @@ use super::*;
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs: postgres, pgbouncer; run: gate"]
 async fn everything_works_behind_a_pooler_and_watches_poll() {
-    let config = PostgresConfig { poll_interval: Duration::from_millis(50), ..owner() };
+    let config = with!(owner(), poll_interval = Duration::from_millis(50));
     let pooler = server().pgbouncer().unwrap();
     let store = PostgresBackend::open(&[pooler.endpoint()], &config).await.unwrap();
     let other = PostgresBackend::open(&[pooler.endpoint()], &config).await.unwrap();

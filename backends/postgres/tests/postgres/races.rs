@@ -7,7 +7,7 @@ use super::*;
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs: postgres; run: gate"]
 async fn of_several_handles_that_create_a_key_one_wins() {
-    let config = PostgresConfig { connections: 2, ..owner() };
+    let config = with!(owner(), connections = 2);
     let stores = futures_util::future::join_all((0..6).map(|_| open(server(), &config))).await;
     let stores: Vec<Arc<PostgresBackend>> = stores.into_iter().map(Arc::new).collect();
     for round in 0..50 {
@@ -29,7 +29,7 @@ async fn of_several_handles_that_create_a_key_one_wins() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs: postgres; run: gate"]
 async fn a_watch_delivers_the_writes_of_all_handles_once_and_in_order() {
-    let config = PostgresConfig { connections: 2, ..owner() };
+    let config = with!(owner(), connections = 2);
     let stores = futures_util::future::join_all((0..4).map(|_| open(server(), &config))).await;
     let mut feed = watch(&stores[0], KeyRange::prefix(b"d/"), None).await;
     let writes = stores.iter().enumerate().map(|(task, store)| async move {

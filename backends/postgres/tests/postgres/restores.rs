@@ -38,8 +38,12 @@ async fn revisions_rise_in_a_copy_of_the_database_for_an_owner_with_few_rights()
     run(&name, "REVOKE ALL ON FUNCTION pg_control_system, pg_walfile_name, pg_relation_filenode, version FROM PUBLIC");
     let written = async |database: &str| {
         let (username, database) = (Some(name.clone()), Some(database.to_owned()));
-        write(&open(server(), &PostgresConfig { username, database, ..PostgresConfig::default() }).await, "a", "1")
-            .await
+        write(
+            &open(server(), &with!(PostgresConfig::default(), username = username, database = database)).await,
+            "a",
+            "1",
+        )
+        .await
     };
     written(&name).await;
     run("postgres", "CREATE DATABASE @_copy TEMPLATE @");
@@ -55,7 +59,7 @@ async fn the_migration_skips_revisions_only_in_a_store_that_was_restored() {
         let config = owner();
         create_released(server(), &config);
         sql(server(), &config, &format!("UPDATE @.meta SET timeline = 'restored' WHERE {was_restored}"));
-        let last = write(&open(server(), &PostgresConfig { create: false, ..config.clone() }).await, "a", "1").await;
+        let last = write(&open(server(), &with!(config.clone(), create = Create::Never)).await, "a", "1").await;
         assert_eq!(write(&open(server(), &config).await, "a", "1").await.get() > last.get() + 1, was_restored);
     }
 }
@@ -89,7 +93,7 @@ async fn a_watch_behind_a_pooler_notices_a_restore_without_a_write() {
 async fn revisions_rise_when_only_the_timeline_of_neon_changes() {
     let name = owner().schema;
     let run = |text: &str| server().psql(0, "postgres", &text.replace('@', &name)).unwrap();
-    let config = PostgresConfig { database: Some(name.clone()), ..owner() };
+    let config = with!(owner(), database = Some(name.clone()));
     run("CREATE DATABASE @");
     let mut revisions = Vec::new();
     for timeline in ["a1", "a1", "b2"] {

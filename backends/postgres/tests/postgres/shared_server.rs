@@ -73,7 +73,7 @@ async fn the_migration_keeps_rights_owners_and_foreign_objects() {
     let run = |text: &str| sql(server(), &config, text);
     create_released(server(), &config);
     run("CREATE ROLE app@ LOGIN");
-    let app = PostgresConfig { username: Some(format!("app{}", config.schema)), ..config.clone() };
+    let app = with!(config.clone(), username = Some(format!("app{}", config.schema)));
     let denied = handle(server(), &app, Options::new()).await;
     until("the check is denied", async || denied.check().await.unwrap_err() == ErrorKind::PermissionDenied).await;
     run("GRANT USAGE ON SCHEMA @ TO app@; GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA @ TO app@;
@@ -82,7 +82,7 @@ async fn the_migration_keeps_rights_owners_and_foreign_objects() {
     let before = foreign();
     let early = open(server(), &app).await;
     write(&early, "a", "1").await;
-    write(&open(server(), &PostgresConfig { create: false, ..config.clone() }).await, "b", "1").await;
+    write(&open(server(), &with!(config.clone(), create = Create::Never)).await, "b", "1").await;
     handle(server(), &config, Options::new().set("create", "on-write")).await.get("a").await.unwrap();
     assert_eq!(run("SELECT to_regproc('@.kvdb_level')"), "");
 
@@ -108,8 +108,7 @@ async fn the_migration_from_level_2_keeps_revisions_clients_and_the_settings_of_
         )
     };
     let before = functions();
-    let early =
-        open(server(), &PostgresConfig { username: Some(format!("app{}", config.schema)), ..config.clone() }).await;
+    let early = open(server(), &with!(config.clone(), username = Some(format!("app{}", config.schema)))).await;
     assert_eq!(write(&early, "a", "1").await.get(), 2);
     assert_eq!(write(&open(server(), &config).await, "a", "1").await.get(), 3);
     assert_eq!(run("SELECT @.kvdb_level(), version FROM @.hello()"), "4|1");
@@ -161,7 +160,7 @@ async fn a_watch_of_a_missing_store_creates_nothing_and_sees_the_first_write() {
 #[tokio::test]
 #[ignore = "needs: postgres; run: gate"]
 async fn short_lived_writers_delete_old_history() {
-    let config = PostgresConfig { history_revisions: 5, ..owner() };
+    let config = with!(owner(), history_revisions = 5);
     let run = |text: &str| sql(server(), &config, text);
     write(&open(server(), &config).await, "a", "1").await;
     run("SELECT @.put(true, 'a', '1', NULL, NULL, 0) FROM generate_series(1, 100)");
@@ -234,7 +233,7 @@ async fn a_client_with_the_default_keeps_the_history_that_another_has_asked_for(
     for (history_revisions, oldest) in [(0, "1"), (30_000, "20001"), (10_000, "40001"), (5, "40001")] {
         let config = owner();
         let run = |text: &str| sql(server(), &config, text);
-        get(&open(server(), &PostgresConfig { history_revisions, ..config.clone() }).await, "a").await;
+        get(&open(server(), &with!(config.clone(), history_revisions = history_revisions)).await, "a").await;
         run("INSERT INTO @.log VALUES (50000, 0, 1, 1, 0, NULL, NULL, 'a', NULL)");
         write(&open(server(), &config).await, "a", "1").await;
         // A minute passes.

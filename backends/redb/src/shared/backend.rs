@@ -20,12 +20,14 @@ use super::link::{Link, Replies};
 use super::role::{HandOvers, Role, Seeker, State};
 use super::wire::{self, Call, Reply};
 use crate::backend::CAPABILITIES;
-use crate::config::Sharing;
 use crate::store::Facts;
 use crate::{RedbBackend, RedbConfig, backup};
 
 /// How often the owner's own idle watches report their revision, from which they resume after a hand-over.
 const PROGRESS: Duration = Duration::from_secs(5);
+
+/// The upper bound for the `timeout` of opening, so that computing its deadline cannot overflow.
+const TIMEOUT_MAX: Duration = Duration::from_secs(366 * 24 * 3600);
 
 /// One of several handles of a file, in any process.
 pub(crate) struct SharedBackend {
@@ -42,7 +44,8 @@ enum Route {
 
 impl SharedBackend {
     /// Opens the file, or connects to its owner and waits up to `timeout` for a reply.
-    pub(crate) async fn open(path: &Path, config: RedbConfig, sharing: Sharing, timeout: Duration) -> Result<Self> {
+    pub(crate) async fn open(path: &Path, config: RedbConfig) -> Result<Self> {
+        let timeout = config.timeout.min(TIMEOUT_MAX);
         let (role, mut roles) = watch::channel(Role::Idle);
         let (hand_overs, requests) = mpsc::unbounded_channel();
         let state = State {
@@ -55,8 +58,7 @@ impl SharedBackend {
         };
         let (state, limits) = (Arc::new(state), config.limits());
         let hand_overs = HandOvers { requests, left_until: Instant::now() };
-        let seeker =
-            Seeker { state: Arc::clone(&state), path: path.to_owned(), config, sharing, file: None, hand_overs };
+        let seeker = Seeker { state: Arc::clone(&state), path: path.to_owned(), config, file: None, hand_overs };
         let task = Mutex::new(Some(tokio::spawn(seeker.run())));
         let backend = Self { state, path: path.display().to_string(), limits, task };
         // Like calls, give up after nine tenths of the timeout, so that our error naming the owner comes before the generic

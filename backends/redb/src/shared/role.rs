@@ -75,7 +75,6 @@ pub(super) struct Seeker {
     pub(super) state: Arc<State>,
     pub(super) path: PathBuf,
     pub(super) config: RedbConfig,
-    pub(super) sharing: Sharing,
     /// The file that the handle has used. A peer sends it as proof of access. Keeping it open also prevents inode reuse.
     pub(super) file: Option<Arc<File>>,
     pub(super) hand_overs: HandOvers,
@@ -319,7 +318,7 @@ impl Seeker {
         let (state, path) = (Arc::clone(&self.state), self.path.clone());
         // `shared=true` requires a socket only on the first open, because a handle that is already open must not fail for
         // lack of one. It hands over to a process that can create the socket instead.
-        let needs_socket = self.sharing == Sharing::On && self.file.is_none();
+        let needs_socket = self.config.shared == Sharing::On && self.file.is_none();
         let when_locked = move |file: &File| {
             state.role.send_replace(Role::Loading);
             let mut socket = Socket::new(&path, file).map_err(|error| Failure::of(redb::Error::Io(error)))?;

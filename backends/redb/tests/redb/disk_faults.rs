@@ -12,6 +12,7 @@ use redb::StorageBackend;
 
 use crate::config;
 use kvdb_test_helpers::checks::{batch, commit, feed, key, kind, put, put_leased, read, step, write};
+use kvdb_test_helpers::with;
 
 /// A disk in memory that outlives the store on it and fails on demand.
 #[derive(Clone, Debug, Default)]
@@ -236,7 +237,7 @@ async fn an_unpolled_commit_writes_nothing() {
 async fn without_durability_a_commit_is_synced_soon_and_an_idle_file_is_not() {
     let disk = Disk::default();
     let clock = Arc::new(kvdb_redb::ManualClock::new());
-    let config = kvdb_redb::RedbConfig { durability: kvdb_redb::Durability::None, ..config() };
+    let config = with!(config(), durability = kvdb_redb::Durability::None);
     let store = RedbBackend::open_with(disk.clone(), config, Arc::clone(&clock) as _).await.unwrap();
     write(&store, vec![put("a", "1")]).await;
     kvdb_test_helpers::until("a copy of the disk has the key", async || {

@@ -12,6 +12,7 @@ use kvdb_redb::{RedbBackend, RedbConfig};
 
 use super::config;
 use kvdb_test_helpers::checks::{kind, names, put, read, write};
+use kvdb_test_helpers::with;
 
 /// How often a test that depends on chance is repeated.
 fn rounds(usual: u32) -> u32 {
@@ -111,7 +112,7 @@ async fn a_backup_of_a_store_in_use_is_whole_and_so_is_what_another_process_read
     writer.abort();
     let _ = writer.await;
     // This is how another process opens a file that is in use.
-    let copied = RedbBackend::open(&path, RedbConfig { copy: true, ..RedbConfig::default() }).await.unwrap();
+    let copied = RedbBackend::open(&path, with!(RedbConfig::default(), copy = true)).await.unwrap();
     has_all(&copied, replied.load(Ordering::SeqCst)).await;
     let batch = kvdb_core::Batch { guards: Vec::new(), ops: vec![put("a", "1")] };
     assert_eq!(kind(copied.commit(&batch).await).await, ErrorKind::ReadOnly);
@@ -132,7 +133,7 @@ async fn a_copy_of_a_damaged_or_foreign_file_reports_it() {
     bad[value] = b'w';
     for content in [bad, b"a letter to my mother".to_vec()] {
         std::fs::write(&path, content).unwrap();
-        let opened = RedbBackend::open(&path, RedbConfig { copy: true, ..RedbConfig::default() }).await;
+        let opened = RedbBackend::open(&path, with!(RedbConfig::default(), copy = true)).await;
         assert_eq!(*opened.unwrap_err().kind(), ErrorKind::Corrupt);
     }
 }

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use kvdb_core::{Backend as _, Bytes, ErrorKind, Guard, Op, Options, Outcome};
 use kvdb_redb::{FACTORY, ManualClock, RedbBackend, RedbConfig};
 use kvdb_test_helpers::checks::{self, commit, kind, put, read, write};
+use kvdb_test_helpers::with;
 
 fn config() -> RedbConfig {
     RedbConfig::default()
@@ -86,7 +87,7 @@ async fn in_one_group_a_failing_guard_fails_alone() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn more_than_the_queue_holds_waits_and_arrives() {
     let directory = tempfile::tempdir().unwrap();
-    let small = RedbConfig { queue_bytes: 64 << 10, ..config() };
+    let small = with!(config(), queue_bytes = 64 << 10);
     let store = Arc::new(RedbBackend::open(directory.path().join("a.redb"), small).await.unwrap());
     let tasks: Vec<_> = (0..50)
         .map(|task| {

@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use kvdb_core::{Backend, Change, Changes, ErrorKind, KeyRange, Revision, Scan, WatchSpec};
 use kvdb_redb::ManualClock;
-use kvdb_redb::{RedbBackend, RedbConfig};
+use kvdb_redb::RedbBackend;
 
 use crate::{config, open};
 use kvdb_test_helpers::checks::{at, batch, delete, feed, gone, key, kind, names, put, put_leased, read, step, write};
+use kvdb_test_helpers::with;
 
 pub(crate) async fn with_clock(path: &Path, clock: &Arc<ManualClock>) -> RedbBackend {
     RedbBackend::open_with_clock(path, config(), Arc::clone(clock) as Arc<_>).await.unwrap()
@@ -82,7 +83,7 @@ async fn compaction_survives_and_takes_no_revision_back() {
 async fn the_log_keeps_no_more_than_the_history() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("a.redb");
-    let bounded = RedbConfig { history_revisions: 50, ..config() };
+    let bounded = with!(config(), history_revisions = 50);
     let store = RedbBackend::open(&path, bounded).await.unwrap();
     write(&store, vec![put("once", "v")]).await;
     for _ in 0..400 {

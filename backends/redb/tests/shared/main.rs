@@ -16,7 +16,8 @@ use futures_util::{StreamExt as _, TryStreamExt as _};
 use kvdb_core::LeaseId;
 use kvdb_core::backend::{Batch, KeyRange, Op, Scan};
 use kvdb_core::prelude::*;
-use kvdb_redb::FACTORY;
+use kvdb_redb::{Durability, FACTORY, RedbBackend, RedbConfig, Sharing};
+use kvdb_test_helpers::{open_handle, with};
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -433,4 +434,19 @@ async fn a_file_with_much_data_shrinks_when_it_is_closed() {
     kv.close().await.unwrap();
     assert!(length() < 60_000_000, "{}", length());
     assert_eq!(open(&path).await.get("stays/8").await.unwrap().unwrap().value, vec![1; 4_000_000]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_typed_config_shares_a_file_or_says_why_it_cannot() {
+    let (_directory, path) = file();
+    let config = with!(RedbConfig::default(), shared = Sharing::On, timeout = Duration::MAX);
+    let owner = open_handle("redb", config.open(&path).await.unwrap(), "", &Options::new()).unwrap();
+    let peer = open_handle("redb", config.open(&path).await.unwrap(), "", &Options::new()).unwrap();
+    peer.put("a", "1").await.unwrap();
+    assert_eq!(owner.get("a").await.unwrap().unwrap().value, "1");
+
+    let error = RedbBackend::open(&path, config.clone()).await.unwrap_err();
+    assert!(error == ErrorKind::InvalidConfig && error.message().contains("`RedbConfig::open`"), "{error}");
+    let error = with!(config, durability = Durability::None).open(&path).await.unwrap_err();
+    assert!(error == ErrorKind::InvalidConfig && error.message().contains("`durability=none`"), "{error}");
 }

@@ -20,6 +20,7 @@ mod sentinels;
 mod server;
 mod shared_server;
 mod slowlog;
+mod typed_config;
 
 use std::time::{Duration, Instant};
 

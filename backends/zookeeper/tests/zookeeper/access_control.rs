@@ -5,11 +5,7 @@ use kvdb_core::Secret;
 use kvdb_servers::Tls;
 
 pub(super) fn user(name: &str, password: &str) -> ZooKeeperConfig {
-    ZooKeeperConfig {
-        username: Some(name.to_owned()),
-        password: Some(Secret::new(password)),
-        ..ZooKeeperConfig::default()
-    }
+    with!(ZooKeeperConfig::default(), username = Some(name.to_owned()), password = Some(Secret::new(password)))
 }
 
 #[tokio::test]
@@ -76,11 +72,13 @@ async fn certificates_are_asked_for_and_shown() {
     let own = ZooKeeper::start(ZooKeeperSetup::default().tls(Tls::Mutual)).unwrap();
     let (certs, endpoints) = (own.certs().unwrap(), own.endpoints());
     let client = certs.client_files();
-    let with = |ca, files: Option<kvdb_servers::CertFiles>| ZooKeeperConfig {
-        ca_file: Some(ca),
-        cert_file: files.as_ref().map(|files| files.cert.clone()),
-        cert_key_file: files.map(|files| files.key),
-        ..patient()
+    let with = |ca, files: Option<kvdb_servers::CertFiles>| {
+        with!(
+            patient(),
+            ca_file = Some(ca),
+            cert_file = files.as_ref().map(|files| files.cert.clone()),
+            cert_key_file = files.map(|files| files.key)
+        )
     };
     let store = open_at(&endpoints, &with(certs.ca(), Some(client.clone()))).await;
     let key = Key::from("d/k");
@@ -108,7 +106,7 @@ async fn certificates_are_asked_for_and_shown() {
 #[ignore = "needs: zookeeper; run: gate"]
 async fn a_server_whose_certificate_has_expired_is_refused() {
     let own = ZooKeeper::start(ZooKeeperSetup::default().tls(Tls::Server).expired_server()).unwrap();
-    let config = ZooKeeperConfig { ca_file: Some(own.certs().unwrap().ca()), ..patient() };
+    let config = with!(patient(), ca_file = Some(own.certs().unwrap().ca()));
     let error = ZooKeeperBackend::open(&own.endpoints(), &config).await.unwrap_err();
     assert_eq!(*error.kind(), ErrorKind::Unauthenticated, "{error:?}");
 }
@@ -147,14 +145,14 @@ async fn renewed_certificates_are_used_after_the_connection_breaks() {
     let install = |server: &ZooKeeper| {
         let copy = |from, name| Some(directory.path().join(name)).inspect(|to| _ = std::fs::copy(from, to).unwrap());
         let certs = server.certs().unwrap();
-        ZooKeeperConfig {
-            ca_file: copy(certs.ca(), "ca"),
-            cert_file: copy(certs.client_files().cert, "cert"),
-            cert_key_file: copy(certs.client_files().key, "key"),
-            dial_timeout: SOON / 3,
-            session_timeout: SOON * 2 / 3,
-            ..ZooKeeperConfig::default()
-        }
+        with!(
+            ZooKeeperConfig::default(),
+            ca_file = copy(certs.ca(), "ca"),
+            cert_file = copy(certs.client_files().cert, "cert"),
+            cert_key_file = copy(certs.client_files().key, "key"),
+            dial_timeout = SOON / 3,
+            session_timeout = SOON * 2 / 3
+        )
     };
     let proxy = Proxy::start(old.member(0).unwrap().port()).unwrap();
     let store = open_at(&[format!("https://127.0.0.1:{}", proxy.port())], &install(&old)).await;

@@ -36,7 +36,7 @@ async fn the_reply_of_a_gateway_sets_no_limits() {
 #[ignore = "needs: zookeeper; run: gate"]
 async fn the_reply_of_a_gateway_is_an_outage_for_an_open_handle() {
     let own = ZooKeeper::start(ZooKeeperSetup::default().tls(Tls::Server)).unwrap();
-    let config = ZooKeeperConfig { ca_file: Some(own.certs().unwrap().ca()), ..patient() };
+    let config = with!(patient(), ca_file = Some(own.certs().unwrap().ca()));
     for store in [open_at(&own.endpoints(), &config).await, open().await] {
         get(&store, &"k".into()).await;
         for reply in [b"", BAD_GATEWAY, &[0xff; 64]] {

@@ -99,7 +99,7 @@ impl Fixture {
                 tokio::spawn(relay(client, Arc::clone(&shared)));
             }
         });
-        let store = open_at(&[address], &ZooKeeperConfig { layout, ..patient() }).await;
+        let store = open_at(&[address], &with!(patient(), layout = layout)).await;
         let prefix = prefix();
         let key = Key::from(format!("{prefix}k"));
         // With the parent nodes in place, a write sends only one multi.

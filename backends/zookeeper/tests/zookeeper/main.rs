@@ -35,7 +35,7 @@ use kvdb_core::{
 };
 use kvdb_servers::{Proxy, ZooKeeper, ZooKeeperSetup};
 use kvdb_test_helpers::calls::*;
-use kvdb_test_helpers::until;
+use kvdb_test_helpers::{until, with};
 use kvdb_zookeeper::{Layout, ZooKeeperBackend, ZooKeeperConfig};
 use zookeeper::Client;
 
@@ -92,7 +92,7 @@ async fn listed(store: &dyn Backend, range: &KeyRange) -> (Vec<Entry>, Revision)
 /// Options for a new server with TLS. On a busy machine its first handshake takes longer than the default
 /// `dial_timeout`, and opening succeeds without a reply.
 fn patient() -> ZooKeeperConfig {
-    ZooKeeperConfig { dial_timeout: SOON, session_timeout: 2 * SOON, ..ZooKeeperConfig::default() }
+    with!(ZooKeeperConfig::default(), dial_timeout = SOON, session_timeout = 2 * SOON)
 }
 
 #[tokio::test]

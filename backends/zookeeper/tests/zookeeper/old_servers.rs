@@ -9,7 +9,7 @@ use std::sync::Arc;
 async fn zookeeper_3_8_serves_both_layouts() {
     let own = ZooKeeper::start(ZooKeeperSetup::default().version_3_8()).unwrap();
     for layout in [Layout::Native, Layout::Plain] {
-        let config = ZooKeeperConfig { layout, ..ZooKeeperConfig::default() };
+        let config = with!(ZooKeeperConfig::default(), layout = layout);
         let store = Arc::new(open_at(&own.endpoints(), &config).await);
         let kv = kvdb_test_helpers::open_handle("zookeeper", store, &format!("{layout:?}"), &Options::new()).unwrap();
         let mut watch = kv.watch_tree("d").await.unwrap();

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use kvdb_core::{Options, Result, Secret};
 use kvdb_servers::Tls;
-use kvdb_zookeeper::FACTORY;
+use kvdb_zookeeper::{AuthScheme, FACTORY};
 
 use super::*;
 
@@ -151,11 +151,37 @@ mod deployments {
             let line = format!("ssl.keyStore.location={}", key_store.display());
             let own = ZooKeeper::start(ZooKeeperSetup::default().tls(Tls::Server).config(&line)).unwrap();
             let endpoints = [own.endpoints()[0].replace("127.0.0.1", "localhost")];
-            let opened = ZooKeeperBackend::open(&endpoints, &ZooKeeperConfig { ca_file: Some(ca), ..patient() }).await;
+            let opened = ZooKeeperBackend::open(&endpoints, &with!(patient(), ca_file = Some(ca))).await;
             match advice {
                 Some(advice) => assert!(opened.as_ref().unwrap_err().to_string().contains(advice), "{opened:?}"),
                 None => drop(written(&opened.unwrap(), vec![], put(&"d/k".into(), "1")).await),
             }
         }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: zookeeper; run: gate"]
+async fn the_fields_of_the_typed_config_take_effect_and_are_checked() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, "hunter2\n").unwrap();
+    let mut config = patient();
+    config.auth_scheme = AuthScheme::Sasl;
+    config.username = Some("ann".to_owned());
+    config.password_file = Some(file.path().to_owned());
+    config.max_request_bytes = 4 << 20;
+    let store = config.open(&tuned().endpoints()).await.unwrap();
+    let key = Key::from(prefix() + "k");
+    drop(written(&*store, vec![], put(&key, &"x".repeat(2 << 20))).await);
+    assert_eq!(get(&*store, &key).await.unwrap().value.len(), 2 << 20);
+
+    for (config, says) in [
+        (with!(config.clone(), max_request_bytes = 1000), "`max_request_bytes`"),
+        (with!(config.clone(), max_request_bytes = 1 << 31), "`max_request_bytes`"),
+        (with!(config.clone(), password = Some(Secret::new("hunter2"))), "not both"),
+    ] {
+        let error = config.open(&tuned().endpoints()).await.unwrap_err();
+        assert!(error == ErrorKind::InvalidConfig && error.message().contains(says), "{error}");
+        assert!(!format!("{config:?} {error:?}").contains("hunter2"));
     }
 }

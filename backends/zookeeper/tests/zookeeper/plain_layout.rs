@@ -11,7 +11,7 @@ fn persistent() -> zookeeper::CreateOptions<'static> {
 }
 
 async fn open_with(layout: Layout) -> Arc<ZooKeeperBackend> {
-    let config = ZooKeeperConfig { layout, ..ZooKeeperConfig::default() };
+    let config = with!(ZooKeeperConfig::default(), layout = layout);
     Arc::new(open_at(&server().endpoints(), &config).await)
 }
 
@@ -240,7 +240,7 @@ async fn locks_are_shared_with_the_native_layout_and_hidden() {
 async fn the_rights_of_znodes_hold() {
     // This test needs a server of its own, because other tests list everything.
     let own = ZooKeeper::start(ZooKeeperSetup::default()).unwrap();
-    let config = ZooKeeperConfig { layout: Layout::Plain, ..ZooKeeperConfig::default() };
+    let config = with!(ZooKeeperConfig::default(), layout = Layout::Plain);
     let store = Arc::new(open_at(&own.endpoints(), &config).await);
     let kv = kvdb_test_helpers::open_handle("zookeeper", store, "", &Options::new()).unwrap();
     let stranger = Client::connect(&own.endpoints()[0]).await.unwrap();

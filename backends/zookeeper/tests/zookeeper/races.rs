@@ -97,7 +97,7 @@ async fn a_guarded_write_never_meets_another_incarnation() {
 async fn a_guarded_write_of_the_plain_layout_never_meets_what_other_programs_recreated() {
     let key = Key::from(format!("{}k", prefix()));
     let (proxy, address) = proxy();
-    let store = open_at(&[address], &ZooKeeperConfig { layout: Layout::Plain, ..ZooKeeperConfig::default() }).await;
+    let store = open_at(&[address], &with!(ZooKeeperConfig::default(), layout = Layout::Plain)).await;
     drop(written(&store, vec![], put(&key, "1")).await);
     proxy.delay(LATE);
     let maker = Maker::start_foreign(format!("/{key}")).await;

@@ -6,7 +6,7 @@ use super::*;
 #[ignore = "needs: zookeeper; run: soak-timing"]
 async fn an_expired_session_is_recreated_once_for_all_callers() {
     let own = ZooKeeper::start(ZooKeeperSetup::default().client_proxy()).unwrap();
-    let config = ZooKeeperConfig { session_timeout: Duration::from_secs(5), ..ZooKeeperConfig::default() };
+    let config = with!(ZooKeeperConfig::default(), session_timeout = Duration::from_secs(5));
     let store = open_at(&own.endpoints(), &config).await;
     let key = Key::from("d/k");
     drop(written(&store, vec![], put(&key, "1")).await);
@@ -30,7 +30,7 @@ async fn an_expired_session_is_recreated_once_for_all_callers() {
 async fn a_stopped_server_hangs_no_call() {
     let (proxy, address) = proxy();
     let second = Duration::from_secs(1);
-    let config = ZooKeeperConfig { session_timeout: 3 * second, dial_timeout: second, ..ZooKeeperConfig::default() };
+    let config = with!(ZooKeeperConfig::default(), session_timeout = 3 * second, dial_timeout = second);
     let store = open_at(&[address], &config).await;
     let key = Key::from(format!("{}k", prefix()));
     drop(written(&store, vec![], put(&key, "1")).await);

@@ -63,7 +63,7 @@ async fn rights_on_the_own_path_are_enough() {
     for rights in [Permission::ALL, Permission::READ, Permission::NONE] {
         let apps = apps(rights).await;
         for (name, layout) in [("ann", Layout::Native), ("bob", Layout::Native), ("bob", Layout::Plain)] {
-            let store = Arc::new(open_at(&stock().endpoints(), &ZooKeeperConfig { layout, ..user(name, "pw") }).await);
+            let store = Arc::new(open_at(&stock().endpoints(), &with!(user(name, "pw"), layout = layout)).await);
             let (lease, _) = store.grant(SOON).await.unwrap();
             let keys = ["k", "a/b/k"].map(|key| Key::from(format!("{apps}/{name}/{key}")));
             for key in &keys {

@@ -105,7 +105,7 @@ async fn changes_during_a_broken_connection_are_delivered_in_one_batch() {
 async fn changes_until_the_session_has_expired_are_delivered_in_one_batch_by_the_next_session() {
     let (proxy, address) = proxy();
     let second = Duration::from_secs(1);
-    let config = ZooKeeperConfig { session_timeout: second, dial_timeout: second / 2, ..ZooKeeperConfig::default() };
+    let config = with!(ZooKeeperConfig::default(), session_timeout = second, dial_timeout = second / 2);
     let before = server().sessions().unwrap();
     let store = open_at(&[address], &config).await;
     let absence = Absence::before().await;

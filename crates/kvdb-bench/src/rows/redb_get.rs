@@ -42,7 +42,8 @@ pub(super) fn get(setup: &Setup) -> Result<Vec<Pair>, Failure> {
             }),
         })
     };
-    let uncached = RedbConfig { cached_rows: 0, ..RedbConfig::default() };
+    let mut uncached = RedbConfig::default();
+    uncached.cached_rows = 0;
     [
         pair("redb get of a value that was read before, 1 task", "get-cached.redb", RedbConfig::default()),
         pair("redb get with `cached_rows=0`, 1 task", "get-uncached.redb", uncached),

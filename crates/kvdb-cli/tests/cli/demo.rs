@@ -15,7 +15,7 @@ use crate::faulty_store::{Broken, Fault};
 async fn demo_with(fault: Fault) -> Report {
     static STORES: AtomicU64 = AtomicU64::new(0);
     let name = format!("demo-{}", STORES.fetch_add(1, Ordering::Relaxed));
-    let config = MemoryConfig { keep: true, ..MemoryConfig::default() };
+    let config = kvdb_test_helpers::with!(MemoryConfig::default(), keep = true);
     let open = || {
         let inner = match fault {
             Fault::Forgets => MemoryBackend::new(&config),
