@@ -207,6 +207,7 @@ impl Backend for PostgresBackend {
     }
 
     async fn compact(&self, before: Revision) -> Result<()> {
+        store::ensure_writable(self.0.client()?).await?;
         subscription::before_change(self.0.client()?).await?;
         let rows = self.0.client()?.ask(Call::new("compact").number(number(before))).await?;
         let newest = revision(rows.first().ok_or_else(unexpected)?.number);

@@ -103,7 +103,7 @@ impl Call {
 
     /// Returns whether this maintenance call can block on writers or a replica, as a write does.
     pub(crate) fn waits_like_a_write(&self) -> bool {
-        ["compact", "prune", "shrink", "kvdb_rewrite", "kvdb_trim"].contains(&self.function)
+        ["compact", "kvdb_rewrite", "kvdb_trim"].contains(&self.function)
     }
 
     /// Builds the SQL statement. Its last parameter is a *tag*, which is echoed in the last column of each row to match the

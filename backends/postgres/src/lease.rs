@@ -46,6 +46,7 @@ pub(crate) async fn revoke(shared: &Shared, lease: &LeaseId) -> Result<()> {
     if store::is_missing(shared.client()?).await? {
         return Err(no_lease(lease));
     }
+    store::ensure_writable(shared.client()?).await?;
     subscription::before_change(shared.client()?).await?;
     let rows = shared.writer()?.write(Call::new("revoke_lease").number(id), 0, Notification::all()).await?;
     match rows.first().and_then(|row| row.number) {

@@ -16,6 +16,9 @@ const STEPS: &[&str] = &[
     include_str!("../sql/004.sql"),
 ];
 
+/// The level that clients read but do not write, because its functions cannot delete old history.
+pub(crate) const READ_ONLY_LEVEL: usize = 1;
+
 /// The version that `hello` returns. Unlike the level, it increases only if older clients can no longer use the store.
 const VERSION: i32 = 1;
 
@@ -134,6 +137,17 @@ pub(crate) fn not_found(schema: &str) -> Error {
     )
 }
 
+/// The error for a write to a store at [`READ_ONLY_LEVEL`].
+pub(crate) fn not_migrated(schema: &str) -> Error {
+    Error::new(
+        ErrorKind::ReadOnly,
+        format!(
+            "the store in schema `{schema}` is at level {READ_ONLY_LEVEL}, and must be migrated before a write: as its \
+             owner, run `kvdb --store 'postgres://OWNER@HOST/DATABASE?schema={schema}&create=true' ls`"
+        ),
+    )
+}
+
 pub(crate) struct Creation {
     pub(crate) level: usize,
     /// Whether a concurrent restore created the store first.
@@ -155,7 +169,7 @@ pub(crate) async fn create(link: &Link) -> Result<Creation> {
     Ok(Creation { level: inspect(link).await?.level, was_restored: false })
 }
 
-/// Migrates an old store if the role owns it. Returns the level. A store that cannot be migrated now is used as it is.
+/// Migrates an old store if the role owns it. Returns the level. A store that cannot be migrated now keeps its level.
 pub(crate) async fn migrate(link: &Link, found: Found) -> Result<usize> {
     if found.level >= STEPS.len() || !found.is_owner {
         return Ok(found.level);

@@ -14,7 +14,7 @@ use crate::client::Client;
 use crate::config::Create;
 use crate::error::error;
 use crate::link::Link;
-use crate::schema::{self, Found, NOTICE};
+use crate::schema::{self, Found, NOTICE, READ_ONLY_LEVEL};
 use crate::socket::within_dial;
 use crate::{subscription, upkeep};
 
@@ -29,6 +29,8 @@ pub(crate) struct Store {
     level: AtomicUsize,
     is_prepared: AtomicBool,
     preparing: Attempts,
+    /// Lets concurrent writes to a read-only store share one attempt to migrate it.
+    migrating: Attempts,
     /// The last [restore](schema::begun_restore) that the handle has waited for in vain, or 0.
     stalled_restore: AtomicU32,
 }
@@ -37,6 +39,11 @@ impl Store {
     /// See [`schema::Found::level`].
     pub(crate) fn level(&self) -> usize {
         self.level.load(Relaxed)
+    }
+
+    /// Returns whether the store was at [`READ_ONLY_LEVEL`] when the handle last inspected it.
+    pub(crate) fn is_read_only(&self) -> bool {
+        self.level() == READ_ONLY_LEVEL
     }
 }
 
@@ -110,9 +117,18 @@ async fn adopt(client: &Client, link: &Link, found: Found) -> Result<()> {
         level if !may_provide(client) || (level > 0 && store.level() > 0) => level,
         _ => provide(client, link, found).await?,
     };
+    record_level(client, link, level).await
+}
+
+/// Inspects the store again, because a migration or a restore may have changed its level.
+pub(crate) async fn refresh_level(client: &Client, link: &Link) -> Result<()> {
+    record_level(client, link, schema::inspect_any(link).await?.level).await
+}
+
+async fn record_level(client: &Client, link: &Link, level: usize) -> Result<()> {
     // Never store level 0: another connection may have created the store since this one checked.
     if level > 0 {
-        store.level.store(level, Relaxed);
+        client.store.level.store(level, Relaxed);
     }
     claim_history(client, link, level).await
 }
@@ -147,7 +163,7 @@ async fn provide(client: &Client, link: &Link, found: Found) -> Result<usize> {
 
 /// Records this client's `history_revisions` in the store, so that clients with the default do not delete that history.
 async fn claim_history(client: &Client, link: &Link, level: usize) -> Result<()> {
-    let Some(kept) = client.config.own_history().filter(|_| level >= 2) else { return Ok(()) };
+    let Some(kept) = client.config.own_history().filter(|_| level > READ_ONLY_LEVEL) else { return Ok(()) };
     link.run(Call::new("kvdb_keep").number(kept)).await.map(drop).map_err(|source| error(Kind::Read, source))
 }
 
@@ -164,9 +180,36 @@ pub(crate) async fn is_missing(client: &Arc<Client>) -> Result<bool> {
     Ok(client.store.level() == 0)
 }
 
-/// Runs once before the first write. Creates the store if that was deferred, and deletes old history, because a short-lived
-/// client may never go on duty (see `upkeep`).
+/// Fails with `ReadOnly` if the store is at [`READ_ONLY_LEVEL`], and the handle cannot migrate it. At other levels, a
+/// connected handle sends no request.
+pub(crate) async fn ensure_writable(client: &Arc<Client>) -> Result<()> {
+    if client.store.level() == 0 {
+        // A new handle learns the level when it connects.
+        client.link().await?;
+    }
+    let writable = || (!client.store.is_read_only()).then_some(());
+    if writable().is_some() {
+        return Ok(());
+    }
+    client.lookups.unless_late(client.store.migrating.make(writable, migrate_for_write(Arc::clone(client)))).await
+}
+
+/// Inspects a read-only store again, because another client may have migrated it, and migrates it if the handle may.
+async fn migrate_for_write(client: Arc<Client>) -> Result<()> {
+    let link = client.link_for_writes().await?;
+    let found = link.promptly(schema::inspect_any(&link)).await?;
+    let level = match client.config.create {
+        Create::AtOnce | Create::OnWrite => link.promptly(schema::migrate(&link, found)).await?,
+        Create::Never => found.level,
+    };
+    link.promptly(record_level(&client, &link, level)).await?;
+    if level == READ_ONLY_LEVEL { Err(schema::not_migrated(&link.schema)) } else { Ok(()) }
+}
+
+/// Must precede each write. The first call creates the store if that was deferred, and deletes old history, because a
+/// short-lived client may never go on duty (see `upkeep`).
 pub(crate) async fn before_write(client: &Arc<Client>) -> Result<()> {
+    ensure_writable(client).await?;
     let prepared = || client.store.is_prepared.load(Relaxed).then_some(());
     if prepared().is_some() {
         return Ok(());
@@ -186,10 +229,11 @@ async fn prepare(client: Arc<Client>) -> Result<()> {
         client.store.level.store(level, Relaxed);
         link.promptly(claim_history(&client, &link, level)).await?;
     }
-    client.store.is_prepared.store(true, Relaxed);
-    if let Some(trim) = upkeep::trim_on_server(&client, true) {
-        // The write can proceed even if trimming fails.
-        let _ = link.promptly(async { Ok(link.call(trim).await) }).await;
+    if client.store.is_read_only() {
+        return Err(schema::not_migrated(&link.schema));
     }
+    client.store.is_prepared.store(true, Relaxed);
+    // The write can proceed even if trimming fails.
+    let _ = link.promptly(async { Ok(link.call(upkeep::trim_call(&client, true)).await) }).await;
     Ok(())
 }

@@ -4,15 +4,14 @@
 //! The client on duty periodically writes its id to the store, and another client takes over when those writes stop (see
 //! `on_duty` in the SQL). This needs no session, so it also works behind a pooler.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvdb_core::{ErrorKind, Result, Revision};
+use kvdb_core::{ErrorKind, Result};
 use kvdb_net::{Call as Kind, backoff, within};
 use tokio::time::{Instant, sleep};
 
-use crate::call::{Call, Horizon, number};
+use crate::call::{Call, Horizon};
 use crate::client::Client;
 use crate::error::{error, unexpected};
 use crate::link::Link;
@@ -26,16 +25,11 @@ const TICK: Duration = Duration::from_millis(250);
 const ASK: Duration = Duration::from_millis(800);
 /// How often the client on duty trims the history.
 const HISTORY: Duration = Duration::from_secs(1);
-/// The minimum time that a change stays in the history, so that an interrupted watch can resume. Running lists and watches
-/// can also read compacted history for this long.
-const GRACE: Duration = Duration::from_secs(60);
 /// A larger jump between two observed revisions indicates a failover: a new primary continues at least a million revisions
 /// higher.
 pub(crate) const FAILOVER: u64 = 500_000;
-/// How many leases one transaction may end, and how many revisions it may delete. Such a transaction blocks writers for a few
-/// milliseconds.
+/// How many leases one transaction may end. Such a transaction blocks writers for a few milliseconds.
 const LEASES: i64 = 100;
-const REVISIONS: i64 = 1_000;
 /// How often to check for dead rows that vacuum cannot remove, and how many of them trigger a rewrite.
 const SHRINK: Duration = Duration::from_secs(10);
 const DEAD: i64 = 50_000;
@@ -43,8 +37,6 @@ const DEAD: i64 = 50_000;
 const UNWATCHED: Duration = Duration::from_secs(10);
 /// How long a client with watches waits for a new connection before it reports an outage. It keeps connecting afterwards.
 const UNREACHABLE: Duration = Duration::from_secs(2);
-/// The time budget for one round of deleting history.
-const SLICES: Duration = Duration::from_millis(100);
 
 /// Starts the upkeep of a handle. It ends when the handle is closed.
 pub(crate) fn start(client: &Arc<Client>) {
@@ -76,9 +68,6 @@ struct Upkeep {
     asked: Option<Instant>,
     history: Option<Instant>,
     shrunk: Option<Instant>,
-    newest: Aging,
-    /// The oldest revision that can be read.
-    oldest: Aging,
 }
 
 impl Upkeep {
@@ -148,77 +137,35 @@ impl Upkeep {
                 }
             }
             if self.on_duty && is_due(&mut self.history, HISTORY) {
-                self.trim(client).await?;
+                trim(client, link).await?;
             }
-            if self.on_duty && client.config.rewrite_tables && is_due(&mut self.shrunk, SHRINK) {
-                let function = if client.store.level() < 2 { "shrink" } else { "kvdb_rewrite" };
+            let may_rewrite = client.config.rewrite_tables && !client.store.is_read_only();
+            if self.on_duty && may_rewrite && is_due(&mut self.shrunk, SHRINK) {
                 // This fails if another client reads the table for too long. The next attempt is soon enough.
-                let _ = client.ask(Call::new(function).number(DEAD)).await;
+                let _ = client.ask(Call::new("kvdb_rewrite").number(DEAD)).await;
             }
         }
         Ok(())
     }
+}
 
-    /// Moves the start of the history, and deletes what is before it.
-    async fn trim(&mut self, client: &Arc<Client>) -> Result<()> {
-        if let Some(trim) = trim_on_server(client, false) {
-            return client.ask(trim).await.map(drop);
-        }
-        let mut now = horizon(client).await?;
-        let kept = u64::from(client.config.history_revisions);
-        let old = self.newest.see(now.newest, Instant::now());
-        let oldest = old.min(Revision::new(now.newest.get().saturating_sub(kept)));
-        if kept > 0 && oldest.get() > now.oldest.get() + kept / 10 {
-            client.ask(Call::new("compact").number(number(oldest)).flag(true)).await?;
-            now = horizon(client).await?;
-        }
-        let goal = self.oldest.see(now.oldest, Instant::now());
-        let start = Instant::now();
-        while now.pruned < goal && start.elapsed() < SLICES {
-            let slice = Call::new("prune").number(number(goal)).number(REVISIONS);
-            let reached = client.ask(slice).await?.first().and_then(|row| row.number).ok_or_else(unexpected)?;
-            if reached <= number(now.pruned) {
-                break;
-            }
-            now.pruned = Revision::new(reached.unsigned_abs());
-        }
-        Ok(())
+/// Deletes old history. Level 1 lacks the function for that, so this is also where the client on duty notices that the store
+/// has left level 1, or that a restore has brought it back.
+async fn trim(client: &Arc<Client>, link: &Link) -> Result<()> {
+    if client.store.is_read_only() {
+        return store::refresh_level(client, link).await;
     }
-}
-
-/// Returns the call that deletes old history, or `None` at level 1, where the client has to track the age of revisions. If
-/// `passing` is set, the server leaves the work to the client on duty, if there is one.
-pub(crate) fn trim_on_server(client: &Client, passing: bool) -> Option<Call> {
-    let kept = client.config.own_history();
-    (client.store.level() >= 2).then(|| Call::new("kvdb_trim").number(kept).flag(passing))
-}
-
-/// Tracks what an increasing revision was a minute ago.
-#[derive(Debug, Default)]
-struct Aging {
-    seen: VecDeque<(Instant, Revision)>,
-    old: Revision,
-}
-
-impl Aging {
-    /// Records the current revision. Returns the revision from [`GRACE`] ago, or zero if that is not known yet.
-    fn see(&mut self, revision: Revision, now: Instant) -> Revision {
-        let last = self.seen.back().map_or(self.old, |(_, last)| *last);
-        if revision.get().saturating_sub(last.get()) > FAILOVER {
-            // The revisions that a failover skips contain no changes, so they must not count as history.
-            *self = Self::default();
-        }
-        if self.seen.back().is_none_or(|(_, last)| *last < revision) {
-            self.seen.push_back((now, revision));
-        }
-        while let Some((since, old)) = self.seen.front()
-            && now.duration_since(*since) >= GRACE
-        {
-            self.old = *old;
-            self.seen.pop_front();
-        }
-        self.old
+    if let Err(error) = client.ask(trim_call(client, false)).await {
+        store::refresh_level(client, link).await?;
+        return Err(error);
     }
+    Ok(())
+}
+
+/// Returns the call that deletes old history. If `passing` is set, the server leaves the work to the client on duty, if there
+/// is one.
+pub(crate) fn trim_call(client: &Client, passing: bool) -> Call {
+    Call::new("kvdb_trim").number(client.config.own_history()).flag(passing)
 }
 
 /// Closes other connections when they are dead or no longer needed.
@@ -257,22 +204,5 @@ pub(crate) async fn expire(link: &Link) -> Result<()> {
         if ended < LEASES {
             return Ok(());
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_revision_is_old_after_a_minute() {
-        let (mut aging, start) = (Aging::default(), Instant::now());
-        let mut see = |seconds, revision: u64| aging.see(revision.into(), start + Duration::from_secs(seconds)).get();
-        assert_eq!((see(0, 5), see(30, 9), see(59, 20)), (0, 0, 0));
-        assert_eq!((see(60, 21), see(89, 22), see(90, 22)), (5, 5, 9));
-        // Nothing is written for long.
-        assert_eq!((see(149, 22), see(1_000, 22), see(1_001, 30)), (22, 22, 22));
-        // A failover.
-        assert_eq!((see(1_002, 2_000_000), see(1_062, 2_000_001)), (0, 2_000_000));
     }
 }

@@ -24,6 +24,10 @@ fn main() -> ExitCode {
             "redb" => tests.extend(files::tests().into_iter().chain(formats::tests())),
             "postgres" => {
                 tests.extend(each("postgres.sql", "opens whole [postgres]", postgres::opens_whole));
+                tests.push(test(
+                    "level 1 is read-only until the named command has run [postgres]",
+                    postgres::level_1_is_read_only_until_the_named_command_has_run,
+                ));
                 tests.push(test("reads of a missing store create nothing [postgres]", postgres::reads_create_nothing));
             }
             "redis" => tests.extend(each("redis.rdb", "opens whole [redis]", redis::opens_whole)),

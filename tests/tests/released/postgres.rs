@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use kvdb_servers::{Postgres, PostgresSetup};
 use sha2::{Digest as _, Sha256};
 
-use crate::fixture::{Store, bytes};
+use crate::fixture::{Store, bytes, expected};
 
 /// Each released step with its SHA-256. A database runs a step once, so it would never get a change.
 const STEPS: &[(&str, &str)] = &[
@@ -24,7 +24,8 @@ pub(crate) fn steps_are_pinned() {
     }
 }
 
-pub(crate) fn opens_whole(name: &str) {
+/// Starts a server, and restores a fixture on it.
+fn restored(name: &str) -> Postgres {
     let server = Postgres::start(PostgresSetup::default()).unwrap();
     let dump = String::from_utf8(bytes(name)).unwrap();
     // Not every psql knows these two commands.
@@ -34,8 +35,27 @@ pub(crate) fn opens_whole(name: &str) {
     // psql may run as another user.
     fs::set_permissions(&script, Permissions::from_mode(0o644)).unwrap();
     server.psql(0, "postgres", &format!("\\i '{}'", script.path().display())).unwrap();
+    server
+}
+
+pub(crate) fn opens_whole(name: &str) {
+    let server = restored(name);
     store(&server, "").assert_whole(name);
     assert_eq!(server.psql(0, "postgres", "SELECT kvdb.kvdb_level(), version FROM kvdb.hello()").unwrap(), "4|1");
+}
+
+pub(crate) fn level_1_is_read_only_until_the_named_command_has_run() {
+    let name = "0.1.0-439cbd7/postgres.sql";
+    let server = restored(name);
+    let app = store(&server, "&create=false");
+    let refused = app.try_run(&["put", "upgraded", "yes"]);
+    let names_command = String::from_utf8_lossy(&refused.stderr).contains("?schema=kvdb&create=true' ls");
+    assert!(!refused.status.success() && names_command, "{refused:?}");
+    assert_eq!(app.rows(), expected(name));
+    assert_eq!(server.psql(0, "postgres", "SELECT to_regproc('kvdb.kvdb_level')").unwrap(), "");
+
+    store(&server, "&schema=kvdb&create=true").run(&["ls"]);
+    app.assert_whole(name);
 }
 
 /// The release created the store for these commands. Their results stay those of an empty store.

@@ -90,9 +90,8 @@ async fn abandoned_sessions_count_while_a_table_is_locked() {
 async fn a_client_that_stops_during_a_large_reply_does_not_block_writers_for_ever() {
     let pooler = server().pgbouncer().unwrap();
     let app = neighbour(&server().endpoints()[0]).await;
-    for (endpoints, create) in [(server().endpoints(), false), (vec![pooler.endpoint()], true)] {
-        let config = with!(owner(), create = if create { Create::AtOnce } else { Create::Never });
-        create_released(server(), &config);
+    for endpoints in [server().endpoints(), vec![pooler.endpoint()]] {
+        let config = owner();
         let store = open(server(), &config).await;
         write(&store, "large", &"x".repeat(16 << 20)).await;
         let (resume, stopped) = std::sync::mpsc::channel::<()>();

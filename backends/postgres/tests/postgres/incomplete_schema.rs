@@ -224,7 +224,7 @@ async fn a_store_that_has_its_functions_but_not_its_tables_is_unavailable() {
 #[tokio::test]
 #[ignore = "needs: postgres; run: gate"]
 async fn an_empty_store_of_an_earlier_level_is_not_read_or_opened() {
-    for level in 1..=3 {
+    for level in 2..=3 {
         let config = with!(owner(), create = Create::Never);
         create_at_level(server(), &config, level);
         let client = Connected::to(&server().endpoints(), config).await;

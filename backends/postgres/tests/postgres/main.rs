@@ -16,6 +16,7 @@ mod gateways;
 mod hidden_sessions;
 mod incomplete_schema;
 mod leases;
+mod level_1;
 mod libpq;
 mod lists;
 mod live_restores;

@@ -59,7 +59,9 @@ async fn the_migration_skips_revisions_only_in_a_store_that_was_restored() {
         let config = owner();
         create_released(server(), &config);
         sql(server(), &config, &format!("UPDATE @.meta SET timeline = 'restored' WHERE {was_restored}"));
-        let last = write(&open(server(), &with!(config.clone(), create = Create::Never)).await, "a", "1").await;
+        sql(server(), &config, "SELECT @.put(true, 'a', '1', NULL, NULL, 0)");
+        let reader = open(server(), &with!(config.clone(), create = Create::Never)).await;
+        let last = get(&reader, "a").await.unwrap().modified;
         assert_eq!(write(&open(server(), &config).await, "a", "1").await.get() > last.get() + 1, was_restored);
     }
 }

@@ -81,8 +81,9 @@ async fn the_migration_keeps_rights_owners_and_foreign_objects() {
     let foreign = || run("SELECT p FROM pg_proc p WHERE oid = '@.shrink(text)'::regprocedure");
     let before = foreign();
     let early = open(server(), &app).await;
-    write(&early, "a", "1").await;
-    write(&open(server(), &with!(config.clone(), create = Create::Never)).await, "b", "1").await;
+    run("SELECT @.put(true, 'a', '1', NULL, NULL, 0)");
+    assert!(get(&early, "a").await.is_some());
+    assert!(get(&open(server(), &with!(config.clone(), create = Create::Never)).await, "a").await.is_some());
     handle(server(), &config, Options::new().set("create", "on-write")).await.get("a").await.unwrap();
     assert_eq!(run("SELECT to_regproc('@.kvdb_level')"), "");
 
@@ -92,7 +93,7 @@ async fn the_migration_keeps_rights_owners_and_foreign_objects() {
     run("SET ROLE app@; SELECT @.kvdb_trim(10, false), @.shrink(1)");
     assert_eq!(run("SELECT has_function_privilege('public', '@.kvdb_trim(bigint, bool)', 'EXECUTE')"), "f");
     write(&early, "d", "1").await;
-    assert_eq!(names(&open(server(), &app).await, &KeyRange::all()).await, ["a", "b", "c", "d"]);
+    assert_eq!(names(&open(server(), &app).await, &KeyRange::all()).await, ["a", "c", "d"]);
 }
 
 #[tokio::test]
