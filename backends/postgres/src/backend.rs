@@ -14,12 +14,13 @@ use kvdb_core::{
 use kvdb_net::{future_revision, locked};
 
 use crate::call::{Call, number, revision};
-use crate::client::Client;
+use crate::client::is_missing;
 use crate::commit::Writer;
 use crate::config::{PostgresConfig, limits};
 use crate::error::unexpected;
 use crate::program::{self, Program};
-use crate::{lease, list, read, store, subscription, watch};
+use crate::state::Client;
+use crate::{lease, list, poll, prepare, read, upkeep, watch};
 
 const CAPABILITIES: Capabilities = Capabilities::LEASES
     .union(Capabilities::SHARED_LEASES)
@@ -57,8 +58,13 @@ fn read_config(options: &Options) -> Result<PostgresConfig> {
     Ok(config)
 }
 
+fn start_tasks(client: &Arc<Client>) {
+    upkeep::start(client);
+    poll::start(client);
+}
+
 async fn connect(endpoints: Vec<String>, options: Options) -> Result<Arc<dyn Backend>> {
-    let backend = PostgresBackend::start(Client::new(&endpoints, &read_config(&options)?)?);
+    let backend = PostgresBackend::start(Client::new(&endpoints, &read_config(&options)?, start_tasks)?);
     backend.0.client.gate.observe(&options);
     Ok(Arc::new(backend))
 }
@@ -75,7 +81,7 @@ impl PostgresConfig {
 
 async fn version(endpoint: String, options: Options) -> Result<String> {
     let endpoints: Vec<String> = Some(endpoint).filter(|endpoint| !endpoint.is_empty()).into_iter().collect();
-    let client = Client::new(&endpoints, &read_config(&options)?)?;
+    let client = Client::new(&endpoints, &read_config(&options)?, start_tasks)?;
     client.lookups.within_timeout(&options, client.version()).await
 }
 
@@ -116,7 +122,7 @@ impl PostgresBackend {
     /// # Errors
     /// `InvalidConfig` for options and endpoints that are wrong.
     pub async fn open(endpoints: &[String], config: &PostgresConfig) -> Result<Self> {
-        Client::new(endpoints, &config.read_password_file()?).map(Self::start)
+        Client::new(endpoints, &config.read_password_file()?, start_tasks).map(Self::start)
     }
 
     fn start(client: Client) -> Self {
@@ -158,12 +164,12 @@ impl Backend for PostgresBackend {
     async fn commit(&self, batch: &Batch) -> Result<Outcome> {
         let writer = self.0.writer()?;
         check_batch(batch, &limits())?;
-        if store::is_missing(&self.0.client).await?
+        if is_missing(&self.0.client).await?
             && let Some(rows) = Program::batch(batch).on_empty_store()
         {
             return program::outcome(batch, rows);
         }
-        store::before_write(&self.0.client).await?;
+        prepare::before_write(&self.0.client).await?;
         let (call, bytes, notification) = Program::commit(batch);
         program::outcome(batch, writer.write(call, bytes, notification).await?)
     }
@@ -172,14 +178,14 @@ impl Backend for PostgresBackend {
         let writer = self.0.writer()?;
         let mut program = Program::txn(txn)?;
         check_txn(txn, &limits())?;
-        if store::is_missing(&self.0.client).await?
+        if is_missing(&self.0.client).await?
             && let Some(rows) = program.on_empty_store()
         {
             return program::reply(txn, rows);
         }
         if !program.only_reads() {
-            store::before_write(&self.0.client).await?;
-        } else if subscription::must_only_read(&self.0.client).await? {
+            prepare::before_write(&self.0.client).await?;
+        } else if prepare::must_only_read(&self.0.client).await? {
             return read::txn(&self.0.client, txn).await;
         }
         let (bytes, notification) = (program.bytes, std::mem::take(&mut program.notification));
@@ -207,8 +213,8 @@ impl Backend for PostgresBackend {
     }
 
     async fn compact(&self, before: Revision) -> Result<()> {
-        store::ensure_writable(self.0.client()?).await?;
-        subscription::before_change(self.0.client()?).await?;
+        prepare::ensure_writable(self.0.client()?).await?;
+        prepare::before_change(self.0.client()?).await?;
         let rows = self.0.client()?.ask(Call::new("compact").number(number(before))).await?;
         let newest = revision(rows.first().ok_or_else(unexpected)?.number);
         if before > newest { Err(future_revision(newest)) } else { Ok(()) }

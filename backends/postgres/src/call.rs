@@ -5,11 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use kvdb_core::{Entry, Key, LeaseId, Result, Revision};
-use kvdb_net::Newest;
+use kvdb_core::{Entry, Key, KeyRange, LeaseId, Result, Revision};
+use kvdb_net::{Newest, half_open};
 use tokio_postgres::Row;
 use tokio_postgres::types::{IsNull, ToSql, Type, to_sql_checked};
 
+use crate::config::KEY_BYTES;
 use crate::error::empty_table;
 
 /// A call to one of the store's SQL functions.
@@ -284,6 +285,12 @@ pub(crate) fn revision(number: Option<i64>) -> Revision {
 /// Converts a revision to a `bigint`, saturating at `i64::MAX`.
 pub(crate) fn number(revision: Revision) -> i64 {
     i64::try_from(revision.get()).unwrap_or(i64::MAX)
+}
+
+/// Returns a range's inclusive start and exclusive end. An unbounded end becomes a value that sorts after every key.
+pub(crate) fn bounds(range: &KeyRange) -> (Vec<u8>, Vec<u8>) {
+    let (start, end) = half_open(range);
+    (start, end.unwrap_or_else(|| vec![u8::MAX; KEY_BYTES + 1]))
 }
 
 pub(crate) fn duration(milliseconds: Option<i64>) -> Option<Duration> {

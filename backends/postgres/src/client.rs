@@ -4,31 +4,27 @@
 //! pending reads are sent again on another connection.
 
 use std::error::Error as _;
-use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use kvdb_core::backend::Gate;
 use kvdb_core::{Error, ErrorKind, Operation, Result};
-use kvdb_net::{Attempts, Call as Kind, Health, Lookups, Pool, Server, State, locked};
+use kvdb_net::{Attempts, Call as Kind, Health, Lookups, Pool, locked};
 
 use crate::address::Address;
 use crate::call::{Call, ReplyRow, number};
-use crate::config::PostgresConfig;
+use crate::config::{Create, PostgresConfig};
 use crate::connect::NEXT_HOST;
 use crate::error::{error, unexpected};
-use crate::link::Link;
+use crate::expiry::expire;
+use crate::link::{Link, SILENT};
 use crate::login::Login;
 use crate::session::{self, Sessions};
-use crate::signal::Signal;
 use crate::socket::{self, Route, within_dial};
-use crate::store::{self, Store};
-use crate::subscription::Subscription;
-use crate::upkeep;
+use crate::state::{Client, Host, Store, Subscription};
+use crate::{schema, store};
 
-/// A connection gets no new calls if a reply is missing for this long.
-pub(crate) const SILENT: Duration = Duration::from_secs(3);
 /// Calls prefer other connections if a reply is missing for this long.
 const SLOW: Duration = Duration::from_millis(250);
 /// After this time without a reply, the connection is closed, and the calls on it fail.
@@ -38,47 +34,9 @@ const IDLE: Duration = Duration::from_secs(60);
 /// The pause after a failed attempt to open another connection.
 const PAUSE: Duration = Duration::from_secs(10);
 
-/// The connections to the primary. They are opened on demand: sequential calls share one, and concurrent calls open more.
-pub(crate) struct Client {
-    pub(crate) config: PostgresConfig,
-    pub(crate) store: Store,
-    pub(crate) subscription: Subscription,
-    login: Login,
-    pub(crate) hosts: Pool<Host>,
-    pub(crate) links: Mutex<Vec<Arc<Link>>>,
-    /// Attempts to open a connection.
-    attempts: Attempts,
-    pub(crate) lookups: Lookups,
-    pub(crate) signal: Arc<Signal>,
-    /// Whether another client had watches at the last write.
-    pub(crate) watched: AtomicBool,
-    pub(crate) gate: Gate,
-    /// Whether the task of [`crate::upkeep`] was started.
-    maintained: AtomicBool,
-}
-
-#[derive(Debug)]
-pub(crate) struct Host {
-    pub(crate) address: Address,
-    pub(crate) health: Health,
-    sessions: Sessions,
-}
-
-impl Server for Host {
-    fn is_ejected(&self) -> bool {
-        self.health.state() != State::Healthy
-    }
-}
-
-impl fmt::Debug for Client {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_list().entries(self.endpoints()).finish()
-    }
-}
-
 impl Client {
     /// Checks the options. Connects with the first call.
-    pub(crate) fn new(endpoints: &[String], config: &PostgresConfig) -> Result<Self> {
+    pub(crate) fn new(endpoints: &[String], config: &PostgresConfig, start_tasks: fn(&Arc<Self>)) -> Result<Self> {
         config.check()?;
         let servers = Address::all(endpoints, &config.lists())?;
         let signal = Arc::default();
@@ -95,6 +53,7 @@ impl Client {
             signal,
             watched: AtomicBool::new(false),
             gate: Gate::default(),
+            start_tasks,
             maintained: AtomicBool::new(false),
             config: config.clone(),
             store: Store::default(),
@@ -102,16 +61,12 @@ impl Client {
         })
     }
 
-    pub(crate) fn endpoints(&self) -> Vec<String> {
-        self.hosts.servers().iter().map(|host| host.address.to_string()).collect()
-    }
-
     /// Makes a read-only or idempotent call.
     ///
     /// # Cancel safety
     /// Dropping the future does not cancel a call that has been sent.
     pub(crate) async fn ask(self: &Arc<Self>, call: Call) -> Result<Vec<ReplyRow>> {
-        if store::is_missing(self).await? {
+        if is_missing(self).await? {
             return call.on_empty_store().ok_or_else(unexpected);
         }
         if call.waits_like_a_write() {
@@ -166,7 +121,7 @@ impl Client {
 
     /// Makes an idempotent call. If it is queued behind a slow call, it is also sent on another connection.
     pub(crate) async fn ask_urgently(self: &Arc<Self>, call: Call) -> Result<Vec<ReplyRow>> {
-        if store::is_missing(self).await? {
+        if is_missing(self).await? {
             return self.ask(call).await;
         }
         let first = self.link().await?;
@@ -274,7 +229,7 @@ impl Client {
             if link.promptly(async { Ok(session::check_progress(&link).await.is_ok()) }).await? {
                 link.takes_writes.store(true, Relaxed);
                 // Keys whose leases expired while no client was connected are deleted before the first read.
-                within_dial(self.config.dial_timeout, upkeep::expire(&link)).await?;
+                within_dial(self.config.dial_timeout, expire(&link)).await?;
             }
         }
         {
@@ -284,8 +239,7 @@ impl Client {
             links.push(Arc::clone(&link));
         }
         if !self.maintained.swap(true, Relaxed) {
-            upkeep::start(&self);
-            crate::poll::start(&self);
+            (self.start_tasks)(&self);
         }
         Ok(link)
     }
@@ -367,6 +321,19 @@ impl Client {
             }
         }
     }
+}
+
+/// Returns whether the store has yet to be created, which is only possible with `create=on-write`.
+pub(crate) async fn is_missing(client: &Arc<Client>) -> Result<bool> {
+    if client.config.create != Create::OnWrite || client.store.level() > 0 {
+        return Ok(false);
+    }
+    let link = client.link().await?;
+    if client.store.level() == 0 {
+        let found = tokio::spawn(async move { link.promptly(schema::inspect(&link)).await });
+        client.store.level.fetch_max(found.await.map_err(|_| Gate::closed_error())??.level, Relaxed);
+    }
+    Ok(client.store.level() == 0)
 }
 
 async fn ask_on(link: Arc<Link>, call: Call) -> Result<Vec<ReplyRow>> {

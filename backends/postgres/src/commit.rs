@@ -12,11 +12,11 @@ use kvdb_net::{Call as Kind, Grouped, Grouping, SharedError};
 use tokio::sync::oneshot;
 
 use crate::call::{Call, ReplyRow};
-use crate::client::{Client, SILENT};
 use crate::error::error;
-use crate::link::Link;
+use crate::link::{Link, SILENT};
 use crate::session;
 use crate::signal::Notification;
+use crate::state::Client;
 
 /// One group waits for the disk while the next one is evaluated.
 const GROUPING: Grouping = Grouping { calls: 64, bytes: 4 << 20, groups: 2 };

@@ -10,8 +10,7 @@ use serde::{Deserialize, Deserializer, de};
 
 use crate::address::{Address, Lists};
 use crate::dialects;
-use crate::schema::NOTICE;
-use crate::socket::Keepalives;
+use crate::error::NOTICE;
 
 /// The maximum key size. An index row holds at most 2,704 bytes, including the revision and the row header.
 pub(crate) const KEY_BYTES: usize = 2_560;
@@ -198,6 +197,17 @@ fn seconds<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, D::Error> {
 
 fn milliseconds<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, D::Error> {
     Ok(Duration::from_millis(u32::deserialize(from)?.into()))
+}
+
+/// The options `keepalives*` and `tcp_user_timeout`. A zero leaves the default of the operating system.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Keepalives {
+    pub(crate) is_off: bool,
+    pub(crate) idle: Duration,
+    pub(crate) interval: Duration,
+    pub(crate) count: u32,
+    #[cfg_attr(not(any(target_os = "linux", target_os = "android")), expect(dead_code, reason = "only Linux has it"))]
+    pub(crate) user_timeout: Duration,
 }
 
 /// See [`PostgresConfig::channel_binding`].

@@ -16,7 +16,7 @@ use kvdb_core::{Error, Result, Retry};
 use kvdb_net::{Candidate, Lookups, locked};
 use tokio::time::{Instant, sleep};
 
-use crate::client::{Client, Host};
+use crate::state::{Client, Host};
 
 /// The next host is dialled, too, if the earlier ones have not accepted a login within this time.
 pub(crate) const NEXT_HOST: Duration = Duration::from_millis(500);

@@ -8,9 +8,9 @@ use kvdb_core::{Error, ErrorKind, Result};
 use kvdb_net::locked;
 use tokio::time::{Instant, sleep};
 
-use crate::client::Client;
 use crate::config::PostgresConfig;
 use crate::connect::SlowLookups;
+use crate::state::Client;
 
 const DIAL_TIMEOUT: u64 = 5_000;
 
@@ -54,7 +54,7 @@ impl SlowLookups for Dns {
 
 /// Connects to the hosts `a` and `b`, which repeat their last dial. Returns when each dial began, followed by the result.
 async fn timeline(a: &[Dial], b: &[Dial]) -> String {
-    let client = Client::new(&["a:1".into(), "b:1".into()], &PostgresConfig::default()).unwrap();
+    let client = Client::new(&["a:1".into(), "b:1".into()], &PostgresConfig::default(), |_| ()).unwrap();
     let dns = Dns::default();
     let dialled = Mutex::new(Vec::new());
     let began = Instant::now();

@@ -10,7 +10,7 @@ use kvdb_core::{Options, Result, Secret};
 use kvdb_net::{TlsOptions, invalid};
 
 use crate::dialects::{self, ENCRYPTED};
-use crate::schema::NOTICE;
+use crate::error::NOTICE;
 
 /// Variables that set the default of an option. Each row has the variable, the option and the allowed values.
 const DEFAULTS: &[(&str, &str, &[&str])] = &[

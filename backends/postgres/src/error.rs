@@ -11,6 +11,9 @@ use tokio_postgres::error::{DbError, Severity};
 
 use crate::tls::TOO_OLD;
 
+/// The `tracing` target for warnings that the CLI prints.
+pub(crate) const NOTICE: &str = "kvdb::notice";
+
 /// The start of every message about a store that lacks tables, rows or indexes, including those of the store's functions.
 const INCOMPLETE: &str = "the store is incomplete";
 

@@ -7,11 +7,12 @@ use kvdb_core::{Error, ErrorKind, Key, LeaseId, LeaseInfo, Result};
 
 use crate::backend::Shared;
 use crate::call::{Call, duration};
-use crate::client::Client;
+use crate::client::is_missing;
 use crate::config::TTLS;
 use crate::error::{no_lease, unexpected};
+use crate::prepare;
 use crate::signal::Notification;
-use crate::{store, subscription};
+use crate::state::Client;
 
 /// Grants a lease with a TTL of whole milliseconds.
 pub(crate) async fn grant(client: &Arc<Client>, ttl: Duration) -> Result<(LeaseId, Duration)> {
@@ -24,7 +25,7 @@ pub(crate) async fn grant(client: &Arc<Client>, ttl: Duration) -> Result<(LeaseI
     let milliseconds = i64::try_from(milliseconds).unwrap_or(i64::MAX);
     // Positive, so that every tool and language prints the same number.
     let id = (rand::random::<u64>() >> 1).max(1).cast_signed();
-    store::before_write(client).await?;
+    prepare::before_write(client).await?;
     // The id is random, so a duplicate key means that the call was sent twice and its other attempt has succeeded.
     if let Err(error) = client.ask(Call::new("grant_lease").number(id).number(milliseconds)).await
         && error != ErrorKind::InvalidArgument
@@ -36,18 +37,18 @@ pub(crate) async fn grant(client: &Arc<Client>, ttl: Duration) -> Result<(LeaseI
 
 pub(crate) async fn keep_alive(client: &Arc<Client>, lease: &LeaseId) -> Result<Duration> {
     let id = lease.number().ok_or_else(|| no_lease(lease))?;
-    subscription::before_change(client).await?;
+    prepare::before_change(client).await?;
     let rows = client.ask_urgently(Call::new("keep_lease").number(id)).await?;
     duration(rows.first().and_then(|row| row.number)).ok_or_else(|| no_lease(lease))
 }
 
 pub(crate) async fn revoke(shared: &Shared, lease: &LeaseId) -> Result<()> {
     let id = lease.number().ok_or_else(|| no_lease(lease))?;
-    if store::is_missing(shared.client()?).await? {
+    if is_missing(shared.client()?).await? {
         return Err(no_lease(lease));
     }
-    store::ensure_writable(shared.client()?).await?;
-    subscription::before_change(shared.client()?).await?;
+    prepare::ensure_writable(shared.client()?).await?;
+    prepare::before_change(shared.client()?).await?;
     let rows = shared.writer()?.write(Call::new("revoke_lease").number(id), 0, Notification::all()).await?;
     match rows.first().and_then(|row| row.number) {
         Some(0) => Err(no_lease(lease)),

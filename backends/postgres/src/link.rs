@@ -21,10 +21,12 @@ use tokio_postgres::types::{FromSql, ToSql, Type};
 use tokio_postgres::{AsyncMessage, Config, NoTls, Row, RowStream, Statement, config};
 
 use crate::call::{Call, ReplyRow, StatementId};
-use crate::client::SILENT;
 use crate::error::{NoResult, error, unexpected};
 use crate::signal::Signal;
 use crate::tls::{AsIs, Tls, Transport};
+
+/// A connection gets no new calls if a reply is missing for this long.
+pub(crate) const SILENT: Duration = Duration::from_secs(3);
 
 const NOTIFY: &str = "SELECT set_config('synchronous_commit', 'off', true), pg_notify($1, $2)";
 
@@ -33,7 +35,7 @@ const NOTIFY: &str = "SELECT set_config('synchronous_commit', 'off', true), pg_n
 /// A *direct* connection has its own server session, and pipelines its calls. A connection through a pooler runs one call at
 /// a time, because Supavisor up to 2.9 returns the session to its pool at the first ReadyForQuery and drops later replies.
 ///
-/// An unread reply blocks all later replies, so every call runs in its own task (see [`crate::client::Client::ask`]).
+/// An unread reply blocks all later replies, so every call runs in its own task (see [`crate::state::Client::ask`]).
 pub(crate) struct Link {
     pub(crate) client: tokio_postgres::Client,
     pub(crate) schema: Arc<str>,
@@ -57,7 +59,7 @@ pub(crate) struct Link {
     pub(crate) lacks_store: bool,
     /// Serializes the calls on a connection that is not direct.
     turn: tokio::sync::Semaphore,
-    /// See [`crate::client::Client::link_for_writes`].
+    /// See [`crate::state::Client::link_for_writes`].
     pub(crate) takes_writes: AtomicBool,
     /// Set once the connection must get no new calls, for example after a failover.
     is_left: AtomicBool,

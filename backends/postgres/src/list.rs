@@ -8,11 +8,11 @@ use kvdb_core::{KeyRange, Page, Result, Revision, Scan};
 use kvdb_net::{Newest, compacted, successor};
 use tokio_postgres::types::Type;
 
-use crate::call::{Call, ReplyRow, number};
-use crate::client::Client;
+use crate::call::{Call, ReplyRow, bounds, number};
 use crate::error::unexpected;
-use crate::program::{COUNT, bounds, flags, limit, page};
+use crate::program::{COUNT, flags, limit, page};
 use crate::read::readable;
+use crate::state::Client;
 
 /// The maximum number of keys per page.
 const ROWS: i64 = 1_000;

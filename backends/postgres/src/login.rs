@@ -12,10 +12,9 @@ use tokio_postgres::error::DbError;
 
 use crate::address::Address;
 use crate::config::{ChannelBinding, PostgresConfig, SslMode, TlsVersion};
-use crate::error::login_error;
+use crate::error::{NOTICE, login_error};
 use crate::link::Link;
 use crate::passfile;
-use crate::schema::NOTICE;
 use crate::signal::Signal;
 use crate::socket::Route;
 use crate::tls::Tls;

@@ -11,12 +11,15 @@ use kvdb_core::Result;
 use tokio_postgres::types::Type;
 
 use crate::call::{Call, number};
-use crate::client::Client;
 use crate::signal::{Changed, Span};
-use crate::upkeep::FAILOVER;
+use crate::state::Client;
 
 /// How often the log is polled on a direct connection, and how often quiet watches report progress.
 const INTERVAL: Duration = Duration::from_secs(5);
+
+/// A larger jump between two observed revisions indicates a failover: a new primary continues at least a million revisions
+/// higher.
+const FAILOVER: u64 = 500_000;
 
 /// How many changes, and roughly how many bytes, a poll scans per watch. Beyond that, it is cheaper for each watch to read
 /// for itself.

@@ -7,11 +7,10 @@ use kvdb_core::{
     Batch, Comparison, Entry, Error, Guard, Key, KeyRange, LeaseChange, LeaseId, NativeCompare, NativeOp, NativeReply,
     NativeResult, NativeSubject, NativeTxn, Op, OpResult, Outcome, Page, Result, Retry, Revision, Scan,
 };
-use kvdb_net::{Newest, half_open};
+use kvdb_net::Newest;
 use tokio_postgres::types::Type;
 
-use crate::call::{Blob, Call, ReplyRow, number, revision};
-use crate::config::KEY_BYTES;
+use crate::call::{Blob, Call, ReplyRow, bounds, number, revision};
 use crate::error::unexpected;
 use crate::signal::Notification;
 
@@ -75,12 +74,6 @@ const DELETE: i32 = 1;
 const DELETE_RANGE: i32 = 2;
 const LIST: i32 = 3;
 const LIST_REVERSE: i32 = 4;
-
-/// Returns a range's inclusive start and exclusive end. An unbounded end becomes a value that sorts after every key.
-pub(crate) fn bounds(range: &KeyRange) -> (Vec<u8>, Vec<u8>) {
-    let (start, end) = half_open(range);
-    (start, end.unwrap_or_else(|| vec![u8::MAX; KEY_BYTES + 1]))
-}
 
 /// Returns a lease's number. An id from another store maps to a number that no lease has.
 fn lease_number(lease: &LeaseId) -> i64 {

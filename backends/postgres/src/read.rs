@@ -12,9 +12,9 @@ use kvdb_net::{compacted, future_revision};
 use tokio_postgres::types::Type;
 
 use crate::call::{Blob, Call, Horizon, number};
-use crate::client::Client;
 use crate::error::unexpected;
 use crate::list::list;
+use crate::state::Client;
 use crate::upkeep::horizon;
 
 /// Reads keys at one revision.

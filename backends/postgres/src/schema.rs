@@ -4,7 +4,7 @@
 use kvdb_core::{Error, ErrorKind, Result};
 use kvdb_net::invalid;
 
-use crate::error::empty_table;
+use crate::error::{NOTICE, empty_table};
 use crate::link::{Link, column};
 use crate::session;
 
@@ -21,9 +21,6 @@ pub(crate) const READ_ONLY_LEVEL: usize = 1;
 
 /// The version that `hello` returns. Unlike the level, it increases only if older clients can no longer use the store.
 const VERSION: i32 = 1;
-
-/// The `tracing` target for warnings that the CLI prints.
-pub(crate) const NOTICE: &str = "kvdb::notice";
 
 /// What a schema contains.
 pub(crate) struct Found {

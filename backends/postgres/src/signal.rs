@@ -15,7 +15,7 @@ use kvdb_core::{KeyRange, Op};
 use kvdb_net::locked;
 use tokio::sync::{Notify, watch};
 
-use crate::program::bounds;
+use crate::call::bounds;
 
 /// The most hashes in a notification. PostgreSQL limits its text to less than 8,000 bytes.
 const HASHES: usize = 800;

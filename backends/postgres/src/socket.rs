@@ -11,17 +11,7 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 
 use crate::address::Address;
-
-/// The options `keepalives*` and `tcp_user_timeout`. A zero leaves the default of the operating system.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Keepalives {
-    pub(crate) is_off: bool,
-    pub(crate) idle: Duration,
-    pub(crate) interval: Duration,
-    pub(crate) count: u32,
-    #[cfg_attr(not(any(target_os = "linux", target_os = "android")), expect(dead_code, reason = "only Linux has it"))]
-    pub(crate) user_timeout: Duration,
-}
+use crate::config::Keepalives;
 
 impl Keepalives {
     fn apply(&self, socket: &SockRef<'_>) -> io::Result<()> {

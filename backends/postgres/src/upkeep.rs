@@ -12,11 +12,12 @@ use kvdb_net::{Call as Kind, backoff, within};
 use tokio::time::{Instant, sleep};
 
 use crate::call::{Call, Horizon};
-use crate::client::Client;
+use crate::client::is_missing;
 use crate::error::{error, unexpected};
+use crate::expiry::expire;
 use crate::link::Link;
 use crate::poll::poll;
-use crate::signal::Notification;
+use crate::state::Client;
 use crate::{store, subscription};
 
 /// How often the client on duty looks for expired leases.
@@ -25,11 +26,6 @@ const TICK: Duration = Duration::from_millis(250);
 const ASK: Duration = Duration::from_millis(800);
 /// How often the client on duty trims the history.
 const HISTORY: Duration = Duration::from_secs(1);
-/// A larger jump between two observed revisions indicates a failover: a new primary continues at least a million revisions
-/// higher.
-pub(crate) const FAILOVER: u64 = 500_000;
-/// How many leases one transaction may end. Such a transaction blocks writers for a few milliseconds.
-const LEASES: i64 = 100;
 /// How often to check for dead rows that vacuum cannot remove, and how many of them trigger a rewrite.
 const SHRINK: Duration = Duration::from_secs(10);
 const DEAD: i64 = 50_000;
@@ -74,7 +70,7 @@ impl Upkeep {
     /// Works until its connection ends or is silent for too long.
     async fn run(&mut self, client: &Arc<Client>) -> Result<()> {
         client.tidy(None);
-        while store::is_missing(client).await? {
+        while is_missing(client).await? {
             self.may_be_replaced = true;
             sleep(TICK).await;
             client.tidy(None);
@@ -124,7 +120,7 @@ impl Upkeep {
             }
             if client.subscription.is_passive() {
                 if is_due(&mut self.asked, ASK) && !subscription::detect(client, link).await? {
-                    subscription::activate(client, link).await?;
+                    store::activate(client, link).await?;
                 }
                 continue;
             }
@@ -188,21 +184,4 @@ fn is_due(last: &mut Option<Instant>, every: Duration) -> bool {
 pub(crate) async fn horizon(client: &Arc<Client>) -> Result<Horizon> {
     let rows = client.ask(Call::new("read_horizon")).await?;
     rows.first().ok_or_else(unexpected)?.horizon()
-}
-
-/// Deletes the keys of all leases that have expired.
-pub(crate) async fn expire(link: &Link) -> Result<()> {
-    let failed = |source| error(Kind::Read, source);
-    loop {
-        let rows = link.call(Call::new("expire_leases").number(LEASES)).await.map_err(failed)?;
-        let ended = rows.first().and_then(|row| row.number).ok_or_else(unexpected)?;
-        // This also publishes the writes of clients that died before they could do it.
-        link.call(Call::new("publish")).await.map_err(failed)?;
-        if ended > 0 {
-            link.notify(Notification::all().payload()).await.map_err(failed)?;
-        }
-        if ended < LEASES {
-            return Ok(());
-        }
-    }
 }

@@ -7,12 +7,11 @@ use kvdb_core::{Change, Changes, Error, ErrorKind, Feed, Key, Result, Revision, 
 use kvdb_net::{Batches, Source, compacted, feed};
 use tokio::sync::watch;
 
-use crate::call::{Call, ReplyRow, number, revision};
-use crate::client::Client;
+use crate::call::{Call, ReplyRow, bounds, number, revision};
 use crate::error::unexpected;
-use crate::program::bounds;
 use crate::read::readable;
 use crate::signal::Waker;
+use crate::state::Client;
 use crate::upkeep::horizon;
 
 /// The maximum number of changes per read, and their approximate size limit.
