@@ -46,7 +46,7 @@ pub use group::{Grouped, Grouping};
 pub use health::{Health, State};
 pub use lookups::Lookups;
 pub use mutex::locked;
-pub use options::{DEFAULT_TIMEOUT, invalid, timeout, user};
+pub use options::{DEFAULT_TIMEOUT, invalid, password, timeout, user};
 pub use pages::{list, pages};
 pub use pem::read_pem;
 pub use pool::{Candidate, Pool, Server};

@@ -1,6 +1,7 @@
 //! Options that all networked stores share.
 
 use std::borrow::Cow;
+use std::path::Path;
 use std::time::Duration;
 
 use kvdb_core::options::duration;
@@ -30,6 +31,18 @@ pub fn user<'a>(username: Option<&'a str>, password: Option<&'a Secret>) -> Resu
         )
         .with_detail(DetailedError::NoPassword)),
         (None, Some(_)) => Err(invalid("`password` needs a user: set `username`, or remove it")),
+    }
+}
+
+/// Returns the `password` option, or else the password in the file that the `password_file` option names.
+///
+/// # Errors
+/// Returns `InvalidConfig` if both are set, or if the file cannot be read.
+pub fn password(password: Option<&Secret>, file: Option<&Path>) -> Result<Option<Secret>> {
+    match (password, file) {
+        (Some(_), Some(_)) => Err(invalid("set `password` or `password_file`, not both")),
+        (None, Some(file)) => Secret::from_file(file).map(Some),
+        (password, None) => Ok(password.cloned()),
     }
 }
 

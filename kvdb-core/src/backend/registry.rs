@@ -42,7 +42,7 @@ impl fmt::Debug for BackendFactory {
 }
 
 impl BackendFactory {
-    /// Opens a backend. Unlike a config struct such as `ConsulConfig`, this accepts all of the store's options.
+    /// Opens a backend from `Options`, as an alternative to a config struct such as `ConsulConfig`.
     ///
     /// Pass the same options to [`Handle::open`](crate::Handle::open), which reads the options that are common to all
     /// stores, such as `timeout`.

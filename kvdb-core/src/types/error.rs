@@ -176,7 +176,8 @@ pub enum ErrorKind {
     Contention,
     /// The store did not respond in time, or the condition that you were waiting for was not met in time.
     Timeout,
-    /// You tried to write to a snapshot, or to a file that was opened with the `copy` option.
+    /// You tried to write to a snapshot, to a file that was opened with the `copy` option, or to a store that must be
+    /// migrated first.
     ReadOnly,
     /// The handle or recipe has been closed, or the runtime that opened the store has shut down.
     Closed,

@@ -133,11 +133,8 @@ impl ConsulConfig {
 
     /// Returns a copy whose `password` was read from `password_file`, if that is set.
     pub(crate) fn read_password_file(&self) -> Result<Self> {
-        let Some(file) = &self.password_file else { return Ok(self.clone()) };
-        if self.password.is_some() {
-            return Err(invalid("set `password` or `password_file`, not both"));
-        }
-        Ok(Self { password: Some(Secret::from_file(file)?), ..self.clone() })
+        let password = kvdb_net::password(self.password.as_ref(), self.password_file.as_deref())?;
+        Ok(Self { password, ..self.clone() })
     }
 
     pub(crate) fn scope(&self) -> Result<Scope> {

@@ -9,7 +9,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
-use kvdb_core::backend::{Batch, Op};
 use kvdb_core::prelude::*;
 use kvdb_core::recipes::{Queue, RunningJob};
 use kvdb_sim::{Profile, Sim};

@@ -184,7 +184,7 @@ fn an_error_that_no_retry_cures_ends_every_call() {
 async fn join_twice(kv: &Handle) {
     for pause in [2 * MINUTE, SECOND] {
         let set = Shards::new(kv, "ingest", 2);
-        tokio::spawn(async move { set.run(endless).await });
+        tokio::spawn(async move { set.run_until(std::future::pending::<()>(), endless).await });
         sleep(pause).await;
     }
 }
