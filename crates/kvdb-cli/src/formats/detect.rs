@@ -80,8 +80,8 @@ enum Kind {
 #[derive(Default)]
 struct Fields<'a>(BTreeMap<String, Option<&'a str>>);
 
-const NAMES: &str = "format version revision pairs header kvs key Key flags action modified_index mod_revision node nodes \
-                     dir modifiedIndex errorCode index content acls";
+const NAMES: &str = "format version revision pairs header kvs key Key flags action modified_revision modified_index \
+                     mod_revision node nodes dir modifiedIndex errorCode index content acls";
 
 /// Stands for the first field whose name is a path.
 const FIRST_PATH: &str = "/";
@@ -119,8 +119,10 @@ impl<'a> Fields<'a> {
     }
 
     fn is_line_of_ls(&self) -> bool {
-        // Require `action`: without it, the object is a pair from an older dump, whose value is base64.
-        self.is("key", Kind::Text) && self.is("action", Kind::Text) && self.is("modified_index", Kind::Number)
+        // A saved listing can have either name.
+        let has_revision = self.is("modified_revision", Kind::Number) || self.is("modified_index", Kind::Number);
+        // Require `action`: without it, the object is a pair from a dump, whose value is base64.
+        self.is("key", Kind::Text) && self.is("action", Kind::Text) && has_revision
     }
 
     fn is_node_of_etcd_v2(&self) -> bool {

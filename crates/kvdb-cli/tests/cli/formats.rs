@@ -139,6 +139,7 @@ fn pairs_of_another_shape_are_refused() {
     imports("pairs.json", ambiguous, &["--format", "ls"], "env=prod");
     // Parts of dumps, as `jq` cuts them out.
     refuses("pairs.json", r#"[{"key":"a","value":"MQ==","modified_index":2}]"#, &[], "--format consul for base64");
+    refuses("pairs.json", r#"[{"key":"a","value":"MQ==","modified_revision":2}]"#, &[], "--format consul for base64");
     refuses("kvs.json", r#"{"kvs":[{"key":"YQ==","mod_revision":2,"value":"MQ=="}]}"#, &[], "not a whole output");
     refuses("dump.json", DUMP, &["--format", "json"], "leave out --format");
 }
@@ -169,6 +170,21 @@ fn scalars_keep_their_text() {
     imports("a.yaml", yaml, &[], "010=1;a=010;b=1.10;c=no;d=;e=~;f=x\n");
     let toml = "a = 1.10\nb = 0x1F\nc = 1_000\nd = 2001-01-01 10:00:00Z\n[[e]]\nf.g = +inf\n";
     imports("a.toml", toml, &[], "a=1.10;b=0x1F;c=1_000;d=2001-01-01 10:00:00Z;e/0/f/g=+inf");
+}
+
+#[test]
+fn a_saved_listing_of_any_release_is_recognized() {
+    let first_release = r#"{"action":"get","created_index":2,"key":"app/name","kvdb_index":3,"modified_index":2,"value":"Zürich","version":1}"#;
+    let release_0_1_14 = r#"{"action":"get","created_index":2,"created_revision":2,"key":"app/name","kvdb_index":3,"modified_index":2,"modified_revision":2,"store_revision":3,"value":"Zürich","version":1}"#;
+    let release_0_2_0 = r#"{"action":"get","created_revision":2,"key":"app/name","modified_revision":2,"store_revision":3,"value":"Zürich","version":1}"#;
+    let kvdb = Kvdb::new();
+    kvdb.ok(&["--store", STORE, "put", "app/name", "Zürich"]);
+    let present = kvdb.ok(&["--store", STORE, "ls", "--json"]);
+    for line in [first_release, release_0_1_14, release_0_2_0, &present] {
+        // With this file name, a line that is not recognized would be taken apart as a JSON document.
+        imports("saved.json", line, &[], "app/name=Zürich");
+        imports("saved.json", format!("[{line}]"), &[], "app/name=Zürich");
+    }
 }
 
 #[test]
