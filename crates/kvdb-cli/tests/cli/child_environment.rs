@@ -87,3 +87,9 @@ fn a_child_writes_to_the_store_of_its_lock_behind_the_fence() {
     assert_eq!(kvdb.ok(&["--store", &store, "ls"]), "app/a\t1\napp/c\t3\n");
     assert!(!kvdb.path("kvdb.redb").exists());
 }
+
+#[test]
+fn a_command_under_a_lock_is_marked_by_kvdb_job() {
+    let mark = Kvdb::new().ok(&["--store", "redb:a.redb", "lock", "job", "--", "printenv", "KVDB_JOB"]);
+    assert_ne!(mark.trim(), "");
+}

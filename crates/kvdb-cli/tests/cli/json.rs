@@ -70,4 +70,5 @@ fn backends_and_versions_are_printed() {
     let version = kvdb.run(&["version", "--json", "--store", "mem:"]).json();
     assert_eq!(version["kvdb"], env!("CARGO_PKG_VERSION"));
     assert_eq!(version["store"]["api"], "memv1");
+    assert!(kvdb.ok(&["--version"]).contains(env!("CARGO_PKG_VERSION")));
 }

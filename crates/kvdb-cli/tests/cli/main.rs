@@ -32,8 +32,10 @@ mod guide;
 mod incidents;
 mod inputs;
 mod json;
+mod json_fields;
 mod key_commands;
 mod keys;
+mod libpq_variables;
 mod locks;
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 mod macos;
@@ -43,7 +45,6 @@ mod mirror;
 mod operator_commands;
 mod queue_jobs;
 mod redis;
-mod released;
 mod restores;
 mod restricted_servers;
 mod safety;

@@ -143,6 +143,16 @@ fn a_skip_does_not_need_the_lock_and_is_json_on_stderr() {
     assert_eq!(ran.error(), json!({ "skipped": true, "key": KEY, "last_run": record(&kvdb, FILE) }));
 }
 
+/// This record is stored data, so never edit it.
+#[test]
+fn the_record_that_0_1_2_stored_is_read() {
+    let kvdb = Kvdb::new();
+    kvdb.ok(&["--store", FILE, "put", KEY, r#"{"holder":"web1","started":"2026-01-02T03:04:05.678Z"}"#]);
+    let ran = kvdb.run(&["--store", FILE, "--json", "lock", "job", "--min-interval", "100years", "--", "false"]);
+    assert!(is_skipped(&ran), "{ran:?}");
+    assert_eq!(ran.error()["last_run"], json!({ "holder": "web1", "started": "2026-01-02T03:04:05.678Z" }));
+}
+
 #[test]
 fn with_trim_slashes_all_spellings_of_a_name_share_the_record() {
     let kvdb = Kvdb::new();

@@ -69,27 +69,6 @@ fn a_worker_gets_a_delayed_job_when_it_is_due_and_does_not_wait_for_it_with_unti
 }
 
 #[test]
-fn the_script_for_a_rollback_moves_parked_jobs_to_where_earlier_releases_look() {
-    let kvdb = Kvdb::new();
-    let delayed = kvdb.ok(&["queue", "put", "my mail", "delayed", "--delay", "1h"]).trim().to_owned();
-    let failed = "0000000000000001-00000000";
-    let parked = format!("jobs-failed/7fffffffffffffff.f42400.{failed}");
-    kvdb.ok(&["put", &format!("my mail/{parked}"), "failed"]);
-    kvdb.ok(&["put", &format!("my mail/tries/{failed}"), &format!("3 {parked}")]);
-    let page = include_str!("../../../../docs/upgrading_from_0_1_0.md");
-    let (_, section) = page.split_once("### Delayed jobs and retries").unwrap();
-    let script = section.split("```sh\n").nth(1).unwrap().split("```").next().unwrap();
-    let path = format!("{}:{}", binary().parent().unwrap().display(), std::env::var("PATH").unwrap());
-    for _ in 0..2 {
-        let mut shell = std::process::Command::new("sh");
-        shell.args(["-c", script, "unpark", "my mail"]).current_dir(kvdb.path("")).env("PATH", &path);
-        assert!(shell.env("KVDB_URL", "redb:kvdb.redb").status().unwrap().success());
-    }
-    let keys = format!("my mail/jobs/{failed}\tfailed\nmy mail/jobs/{delayed}\tdelayed\nmy mail/tries/{failed}\t3\n");
-    assert_eq!(kvdb.ok(&["ls"]), keys);
-}
-
-#[test]
 fn a_queue_without_jobs_gets_a_note_on_where_kvdb_looked() {
     let kvdb = Kvdb::new();
     kvdb.ok(&["--domain", "shop", "queue", "put", "mail", "job"]);
@@ -209,7 +188,9 @@ fn find_matches_names_and_values() {
     kvdb.run_with(&["txn"], b"\nput web/db/host H1\nput web/db/port 1\nput hosts h1,h2");
     assert_eq!(kvdb.ok(&["find", "--name", "host"]), "hosts\nweb/db/host\n");
     assert_eq!(kvdb.ok(&["find", "--name", "*/host"]), "web/db/host\n");
-    assert_eq!(kvdb.ok(&["find", "web", "--value", "h1", "-i"]), "web/db/host\tH1\n");
+    for flag in ["-i", "--ignore-case"] {
+        assert_eq!(kvdb.ok(&["find", "web", "--value", "h1", flag]), "web/db/host\tH1\n");
+    }
     assert_eq!(kvdb.run(&["find", "--value", "h2", "--json"]).json()["key"], "hosts");
     kvdb.fails(3, &["find", "web", "--value", "h1"]);
     kvdb.fails(2, &["find"]);

@@ -45,3 +45,14 @@ fn markdown_and_terminals_without_a_width_get_the_piped_output() {
         assert_eq!(Screen::start(kvdb.command(arguments), columns).end().out, kvdb.ok(arguments));
     }
 }
+
+#[test]
+fn no_color_is_read() {
+    let kvdb = Kvdb::new();
+    kvdb.ok(&["--store", "redb:a.redb", "put", "k", "v"]);
+    for (value, colored) in [("", true), ("1", false)] {
+        let mut command = kvdb.command(&["--store", "redb:a.redb", "ls"]);
+        command.env("NO_COLOR", value);
+        assert_eq!(Kvdb::run_at(command, "", true).1.contains('\x1b'), colored);
+    }
+}
