@@ -188,10 +188,6 @@ pub(crate) fn pair_json(pair: &KvPair) -> Value {
     set("created_revision", json!(pair.created_index));
     set("modified_revision", json!(pair.modified_index));
     set("store_revision", json!(pair.kvdb_index));
-    // Deprecated aliases for the three fields above, which existing scripts read.
-    set("created_index", json!(pair.created_index));
-    set("modified_index", json!(pair.modified_index));
-    set("kvdb_index", json!(pair.kvdb_index));
     set("version", json!(pair.version));
     if let Some(ttl) = pair.ttl {
         set("ttl_ms", json!(milliseconds(ttl)));

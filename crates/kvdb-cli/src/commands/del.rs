@@ -81,10 +81,7 @@ impl Run for Del {
                     if deleted == 0 {
                         empty_directory::explain(&context, &[kv], key, USE_DEL).await;
                     }
-                    return out.print(
-                        || json!({ "deleted": deleted, "removed": deleted }),
-                        || format!("deleted {}", count_keys(deleted)),
-                    );
+                    return out.print(|| json!({ "deleted": deleted }), || format!("deleted {}", count_keys(deleted)));
                 }
                 let deleted = match fence {
                     Some(fence) => kv.delete(key).fenced_by(fence).await,

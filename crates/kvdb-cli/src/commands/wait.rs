@@ -40,7 +40,7 @@ pub(crate) struct Wait {
     #[arg(long, group = "condition")]
     value: Option<OsString>,
     /// Until the key is written after this revision
-    #[arg(long, alias = "above", group = "condition", value_name = "REVISION", value_parser = arguments::revision)]
+    #[arg(long, group = "condition", value_name = "REVISION", value_parser = arguments::revision)]
     after: Option<u64>,
 }
 

@@ -229,7 +229,7 @@ pub(super) fn event_line(event: &Event, out: Output) -> String {
 async fn execute(command: &str, store: &Variables, burst: &Burst, signals: &mut Signals) -> Result<(), Failure> {
     let Burst { event, pair, count, .. } = burst;
     let mut variables = store.clone();
-    variables.extend(["KVDB_EVENT", "KVDB_ACTION"].map(|name| (name, (*event).to_owned())));
+    variables.push(("KVDB_EVENT", (*event).to_owned()));
     variables.push(("KVDB_KEY", key::shown(&pair.key).into_owned()));
     variables.extend([("KVDB_REVISION", pair.modified_index.to_string()), ("KVDB_COUNT", count.to_string())]);
     let (stdin, mut pipe) = std::io::pipe().map_err(|error| Failure::Io(format!("cannot run `{command}`"), error))?;

@@ -34,7 +34,7 @@ fn lists_are_one_document_per_line_and_a_tree_is_nested() {
     assert_eq!(keys, ["a/b", "a/c"]);
     assert_eq!(kvdb.ok(&["ls", "--keys", "--json"]), "{\"key\":\"a/b\"}\n{\"key\":\"a/c\"}\n");
     assert_eq!(kvdb.run(&["tree", "--json"]).json(), json!({ "a/": { "b": "1", "c": "2" } }));
-    assert_eq!(kvdb.run(&["del", "--tree", "a", "--yes", "--json"]).json(), json!({ "deleted": 2, "removed": 2 }));
+    assert_eq!(kvdb.run(&["del", "--tree", "a", "--yes", "--json"]).json(), json!({ "deleted": 2 }));
 }
 
 #[test]
