@@ -1,4 +1,4 @@
-//! Tests that a release and the current code can share a store, both on real servers and in a file. `./test upgrade`
+//! Tests that the last release and the current code can share a store, both on real servers and in a file. `./test upgrade`
 //! builds both versions and runs this program.
 //!
 //! It is declared as a Cargo example, so that it is linted and compiled with the workspace but runs only on request.
@@ -34,116 +34,38 @@ const SCENARIOS: &[(&str, Scenario)] = &[
     ("a job has one worker and passes on", scenarios::queue),
     ("both drain a backlog in order", scenarios::backlog),
     ("a mirror resumes from the other's position", scenarios::mirror),
-];
-
-/// The peers of earlier releases lack the commands of these scenarios.
-const SINCE_0_1_1: &[(&str, Scenario)] = &[
     ("the reason of a dead job is read and deleted by the other", scenarios::dead_job),
     ("both see the same kinds of locks", scenarios::purposes),
     (DEFAULT_ID, scenarios::default_id),
-];
-
-const SINCE_0_1_2: &[(&str, Scenario)] = &[
     ("a singleton job runs once, and the other reads its record", scenarios::once),
     ("shards are rebalanced between both, and have one owner", scenarios::shards),
     ("a failed job waits for its next attempt, which the other makes", scenarios::retrying_job),
-];
-
-const SINCE_0_1_3: &[(&str, Scenario)] = &[
     ("a join soon after that of the other's member is delayed", scenarios::delayed_join),
     ("workers of both share a queue with delayed and failing jobs", scenarios::mixed_workers),
-];
-
-const SINCE_0_1_4: &[(&str, Scenario)] = &[
     ("a parked job that was delayed is counted, cancelled and run by the other", scenarios::delayed_job),
     ("a parked job that has failed is counted, cancelled and run by the other", scenarios::failed_job),
     ("a parked job that was snoozed is counted, cancelled and run by the other", scenarios::snoozed_job),
     ("a job that is given back keeps its attempts, and gets no backoff from the other", scenarios::given_back_job),
     ("a replica stands by for the other's periodic job, and takes it over", scenarios::periodic_job),
     ("replicas of both follow one schedule and each other's records", scenarios::scheduled_job),
-];
-
-const SINCE_0_1_5: &[(&str, Scenario)] = &[
     ("the reason of a retry is read by the other, who hurries the job", scenarios::hurried_retry),
     ("a hurried job that is given back or fails is run by the other", scenarios::hurried_job),
     ("a run is recorded although the other has started with an earlier tick", scenarios::earlier_tick),
     ("a first tick that passes during a deploy is run by the other", scenarios::first_tick),
     ("the other skips a missed tick that precedes the recorded next one", scenarios::next_tick),
+    ("a mirror notices that the other has selected different keys", scenarios::mirror_selection),
+    ("a mirror notices that the other's target had a different trim_slashes", scenarios::mirror_trimming),
 ];
-
-const SINCE_0_1_6: &[(&str, Scenario)] =
-    &[("a mirror notices that the other has selected different keys", scenarios::mirror_selection)];
-
-const SINCE_0_1_7: &[(&str, Scenario)] =
-    &[("a mirror notices that the other's target had a different trim_slashes", scenarios::mirror_trimming)];
 
 type RedisScenario = fn(Version, Version);
 
-const REDIS_SINCE_0_1_3: &[(&str, RedisScenario)] = &[
+const REDIS_SCENARIOS: &[(&str, RedisScenario)] = &[
     ("the bounds of the history hold for the other", redis::history_bounds),
     ("a dead holder's lock passes on after the clock steps back", redis::clock_steps_back),
-];
-
-const REDIS_SINCE_0_1_4: &[(&str, RedisScenario)] =
-    &[("the other restores the deadline of a lease when the clock returns", redis::clock_returns)];
-
-/// Later releases honour the loss that these scenarios expect the release to ignore.
-const REDIS_FROM_0_1_3_TO_0_1_6: &[(&str, RedisScenario)] =
-    &[("a mirror's position with a loss is still read after a rollback", redis::mirror_after_a_loss)];
-
-const REDIS_SINCE_0_1_7: &[(&str, RedisScenario)] = &[
+    ("the other restores the deadline of a lease when the clock returns", redis::clock_returns),
     ("a mirror notices that the other has created its source again", redis::source_created_again),
     ("a mirror honours the loss that the other has recorded", redis::recorded_loss),
 ];
-
-/// Returns whether the release sees jobs that are delayed, snoozed or in their backoff.
-fn release_sees_parked_jobs() -> bool {
-    !matches!(std::env::var("KVDB_RELEASE").as_deref(), Ok("439cbd7" | "75ab508" | "48c1b1e" | "35e664a" | "a6208cdc"))
-}
-
-/// Returns whether the release creates PostgreSQL stores at schema level 4 or later.
-fn release_has_level_4() -> bool {
-    !matches!(
-        std::env::var("KVDB_RELEASE").as_deref(),
-        Ok("439cbd7"
-            | "75ab508"
-            | "48c1b1e"
-            | "35e664a"
-            | "a6208cdc"
-            | "c97c4cc2"
-            | "ff4da9ad"
-            | "85b554df"
-            | "31fd0032")
-    )
-}
-
-/// Returns the scenarios for Redis alone that the release can take part in.
-fn redis_scenarios() -> impl Iterator<Item = &'static (&'static str, RedisScenario)> {
-    let lists = match std::env::var("KVDB_RELEASE").as_deref() {
-        Ok("35e664a") => vec![],
-        Ok("a6208cdc") => vec![REDIS_SINCE_0_1_3, REDIS_FROM_0_1_3_TO_0_1_6],
-        Ok("c97c4cc2" | "ff4da9ad" | "85b554df") => {
-            vec![REDIS_SINCE_0_1_3, REDIS_SINCE_0_1_4, REDIS_FROM_0_1_3_TO_0_1_6]
-        }
-        _ => vec![REDIS_SINCE_0_1_3, REDIS_SINCE_0_1_4, REDIS_SINCE_0_1_7],
-    };
-    lists.into_iter().flatten()
-}
-
-/// Returns the scenarios that the release can take part in.
-fn scenarios() -> impl Iterator<Item = &'static (&'static str, Scenario)> {
-    let lists = match std::env::var("KVDB_RELEASE").as_deref() {
-        Ok("439cbd7" | "75ab508") => vec![SCENARIOS],
-        Ok("48c1b1e") => vec![SCENARIOS, SINCE_0_1_1],
-        Ok("35e664a") => vec![SCENARIOS, SINCE_0_1_1, SINCE_0_1_2],
-        Ok("a6208cdc") => vec![SCENARIOS, SINCE_0_1_1, SINCE_0_1_2, SINCE_0_1_3],
-        Ok("c97c4cc2") => vec![SCENARIOS, SINCE_0_1_1, SINCE_0_1_2, SINCE_0_1_3, SINCE_0_1_4],
-        Ok("ff4da9ad") => vec![SCENARIOS, SINCE_0_1_1, SINCE_0_1_2, SINCE_0_1_3, SINCE_0_1_4, SINCE_0_1_5],
-        Ok("85b554df") => vec![SCENARIOS, SINCE_0_1_1, SINCE_0_1_2, SINCE_0_1_3, SINCE_0_1_4, SINCE_0_1_5, SINCE_0_1_6],
-        _ => vec![SCENARIOS, SINCE_0_1_1, SINCE_0_1_2, SINCE_0_1_3, SINCE_0_1_4, SINCE_0_1_5, SINCE_0_1_6, SINCE_0_1_7],
-    };
-    lists.into_iter().flatten()
-}
 
 fn main() -> ExitCode {
     if std::env::args().nth(1).as_deref() == Some("peer") {
@@ -162,7 +84,7 @@ fn main() -> ExitCode {
                 scenarios::reopening(&start(first, "a"));
                 Ok(())
             }));
-            if ["etcdv3", "consul"].contains(&store) && scenarios().any(|(what, _)| *what == DEFAULT_ID) {
+            if ["etcdv3", "consul"].contains(&store) {
                 for layout in ["etcd", "portworx"].into_iter().filter(|layout| *layout != "etcd" || store == "etcdv3") {
                     tests.push(Trial::test(format!("{layout} layout: {}", name(DEFAULT_ID)), move || {
                         let server = network::start(store)?;
@@ -182,20 +104,20 @@ fn main() -> ExitCode {
                     scenarios::empty_restart(start(first, "a"), start(second, "b"), || server.restart().unwrap());
                     Ok(())
                 }));
-                for &(what, scenario) in redis_scenarios() {
+                for &(what, scenario) in REDIS_SCENARIOS {
                     tests.push(Trial::test(name(what), move || {
                         scenario(first, second);
                         Ok(())
                     }));
                 }
             }
-            if store == "postgres" && release_has_level_4() {
+            if store == "postgres" {
                 tests.push(Trial::test(name("both are unavailable until a missing index is repaired"), move || {
                     postgres::missing_index(first, second);
                     Ok(())
                 }));
             }
-            for &(what, scenario) in scenarios() {
+            for &(what, scenario) in SCENARIOS {
                 let domain = format!("test-{}", tests.len());
                 tests.push(Trial::test(name(what), move || {
                     let uri = network::shared(store)?.uri();
@@ -243,7 +165,7 @@ fn on_a_file(owner: Version, other: Version) -> Vec<Trial> {
         test("a client keeps what it holds while the other opens the store", Box::new(opening)),
         test("the file of a killed owner passes on", Box::new(take_over)),
     ];
-    for &(what, scenario) in scenarios() {
+    for &(what, scenario) in SCENARIOS {
         tests.push(test(what, Box::new(move |start| scenario(start(owner, "a"), start(other, "b")))));
     }
     tests

@@ -1,7 +1,6 @@
 //! A client that answers each line of its input with one line: `PROGRAM peer URI DOMAIN ID`.
 //!
-//! This file is compiled against each release from 439cbd7 on and against the present code, so it uses only the API of 439cbd7.
-//! The exceptions are marked blocks of commands, which `run` leaves out for the releases that lack their calls.
+//! This file is compiled against the last release and against the present code, so it uses only the API that both have.
 
 use std::time::Duration;
 
@@ -55,24 +54,20 @@ async fn list(kv: &Handle) -> KvResult<String> {
     Ok(kv.list("").await?.iter().map(show).collect::<Vec<_>>().join(" "))
 }
 
-// From 0.1.2 on, up to the next empty line.
 async fn exists(kv: &Handle, key: &str) -> KvResult<()> {
     kvdb::recipes::wait_for(kv, key, kvdb::recipes::Condition::Exists).await.map(drop)
 }
 
-// From 0.1.3 on, up to the next empty line.
 async fn member(kv: &Handle, id: &str) -> KvResult<Option<kvdb::LockHolder>> {
     let locks = kvdb::recipes::LockInspector::new(kv).list().await?;
     let mut members = locks.into_iter().filter(|lock| lock.name == "set/members").flat_map(|lock| lock.holders);
     Ok(members.find(|member| member.id == id))
 }
 
-// From 0.1.3 on, up to the next empty line.
 fn member_ttl(kv: &Handle) -> Duration {
     kv.limits().ttl_min.max(Duration::from_secs(8))
 }
 
-// From 0.1.4 on, up to the next empty line.
 /// Makes one attempt under `run_until`, which snoozes its job or fails. The job is due again after at least `pause`.
 async fn attempt(queue: Queue, ending: &str, pause: Duration) -> Answer {
     let ended = std::sync::Arc::new(tokio::sync::Notify::new());
@@ -93,7 +88,6 @@ async fn attempt(queue: Queue, ending: &str, pause: Duration) -> Answer {
     Ok(attempts.join("; "))
 }
 
-// From 0.1.4 on, up to the next empty line.
 /// Runs a replica of a periodic job until the key `stop/ID` exists. Its work succeeds when `go` exists, and fails at the stop.
 async fn replica(kv: Handle, id: String) {
     const DECADES: Duration = Duration::from_secs(1_000_000_000);
@@ -108,7 +102,6 @@ async fn replica(kv: Handle, id: String) {
     report.run_until(exists(&kv, &format!("stop/{id}")), work).await.unwrap();
 }
 
-// From 0.1.4 on, up to the next empty line.
 /// Runs a replica of a job that ticks at these Unix seconds, until the key `stop/ID` exists. Each run adds a key to `runs/`.
 async fn scheduled_replica(kv: Handle, id: String, ticks: Vec<u64>) {
     let next_tick = move |after| {
@@ -182,7 +175,6 @@ impl Peer {
                 format!("{} at {}", leader.id, leader.value.escape_ascii())
             }
 
-            // From 0.1.1 on, up to the next empty line.
             ["lock-with", value] => ok(self.lock.insert(kv.lock("lock").id(id).value(value).await?)),
             ["lock-unnamed"] => self.lock.insert(kv.lock("lock").await?).id().to_owned(),
             ["waiters"] => {
@@ -206,7 +198,6 @@ impl Peer {
             ["revive"] => queue.revive(&queue.dead().await?[0].key).await.map(ok)?,
             ["discard"] => queue.discard(&queue.dead().await?[0].key).await.map(ok)?,
 
-            // From 0.1.2 on, up to the next empty line.
             ["once", number] => {
                 let once = kvdb::recipes::Once::new(kv, "report").id(id).wait(Duration::ZERO);
                 match once
@@ -243,7 +234,6 @@ impl Peer {
             ["fail-attempt"] => self.job.take().ok_or("no job")?.fail_with("later").await?.to_string(),
             ["retrying"] => queue.stats().await?.retrying.to_string(),
 
-            // From 0.1.3 on, up to the next empty line.
             ["join-as", name] => {
                 let shards = kvdb::recipes::Shards::new(kv, "set", 4).id(name).ttl(member_ttl(kv));
                 let work = |shard: kvdb::recipes::Shard| async move {
@@ -263,7 +253,6 @@ impl Peer {
                 serde_json::from_slice::<serde_json::Value>(&record)?["peers"].to_string()
             }
 
-            // From 0.1.3 on, up to the next empty line.
             ["work"] => {
                 let kv = kv.clone();
                 let queue = queue.concurrency(4).ttl(kv.limits().ttl_min.max(Duration::from_secs(4)));
@@ -285,7 +274,6 @@ impl Peer {
             ["count", directory] => kv.count(directory).await?.to_string(),
             ["jobs"] => queue.len().await?.to_string(),
 
-            // From 0.1.4 on, up to the next empty line.
             ["add-job-in", seconds, value] => queue.after(Duration::from_secs(seconds.parse()?)).put(value).await?,
             ["attempt", ending, seconds] => attempt(queue, ending, Duration::from_secs(seconds.parse()?)).await?,
             ["cancel", job] => queue.cancel(job).await?.to_string(),
@@ -306,7 +294,6 @@ impl Peer {
                 ok(kv.put(key, value).ttl(Duration::from_secs(seconds.parse()?)).await?)
             }
 
-            // From 0.1.5 on, up to the next empty line.
             ["job", job] => {
                 let job = queue.job(job).await?.ok_or("no job")?;
                 format!("{:?} after {:?}: {}", job.state, job.attempts, job.reason.unwrap_or_default())

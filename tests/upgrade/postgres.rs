@@ -1,5 +1,4 @@
-//! Tests that, from schema level 4 on, PostgreSQL prevents connected clients of either version from using an incomplete
-//! store.
+//! Tests that PostgreSQL prevents connected clients of either version from using an incomplete store.
 
 use kvdb_servers::{Postgres, PostgresSetup};
 use kvdb_test_helpers::{restores, until_blocking};
@@ -60,7 +59,7 @@ fn restore(script: &str) {
     present.does("lock");
 }
 
-/// `first` creates the store, and `second` uses it without a migration. Both rely on the checks that level 4 has added.
+/// `first` creates the store, and `second` uses it without a migration.
 pub(crate) fn missing_index(first: Version, second: Version) {
     let server = Postgres::start(PostgresSetup::default()).unwrap();
     let sql = |text: &str| server.psql(0, "postgres", text).unwrap();
@@ -68,7 +67,6 @@ pub(crate) fn missing_index(first: Version, second: Version) {
     let a = Client::start(first, &uri, "app", "a");
     a.does("put setting 1");
     a.does("lock");
-    assert_eq!(sql("SELECT kvdb.kvdb_level() >= 4"), "t");
     let b = Client::start(second, &format!("{uri}&create=false"), "app", "b");
     b.says("list", "setting=1");
 

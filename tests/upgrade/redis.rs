@@ -107,23 +107,6 @@ pub(crate) fn clock_returns(first: Version, second: Version) {
     assert_eq!(deadline(), original);
 }
 
-/// The header claims that the store is newer than the mirror's position. The present code records that as a loss, and releases up
-/// to 0.1.6 still accept such a position.
-pub(crate) fn mirror_after_a_loss(first: Version, second: Version) {
-    let server = Redis::start(RedisSetup::default()).unwrap();
-    let a = open(&server, first, "a", "");
-    a.does("put key 1");
-    a.says("mirror", "began key=1");
-    open(&server, second, "b", "").does("put key 2");
-    ask(&server, &["HSET", HEADER, "created", &ask(&server, &["HGET", HEADER, "revision"])]);
-    let present = open(&server, Version::Present, "c", "");
-    let refusal = present.ask("mirror");
-    assert!(refusal.contains("only copy"), "{refusal}");
-    open(&server, Version::Released, "d", "").says("mirror", "resumed key=2");
-    a.does("put key 3");
-    present.says("mirror", "resumed key=3");
-}
-
 /// A client of `mirror` copies a key to database 1. Database 0 is then emptied, and a client of `creator` creates the source again.
 fn lose_mirrored_source(server: &Cluster, mirror: Version, creator: Version) {
     let client = open(server, mirror, "a", "");

@@ -324,7 +324,7 @@ pub(crate) fn empty_restart(a: Client, b: Client, restart: impl FnOnce()) {
     hand_over(&b, &a);
 }
 
-/// The released worker is the first idle one. Before 0.1.4, it does not know delayed jobs.
+/// The released worker is the first idle one.
 pub(crate) fn mixed_workers(a: Client, b: Client) {
     let (old, new) = if matches!(a.version, Version::Released) { (a, b) } else { (b, a) };
     new.ask("add-job-in 3600 distant");
@@ -343,7 +343,7 @@ pub(crate) fn mixed_workers(a: Client, b: Client) {
     old.eventually_says("count done/plain", "41");
     old.eventually_says("count done/fails-once", "5");
     new.eventually_says("jobs", "1");
-    old.says("jobs", if crate::release_sees_parked_jobs() { "1" } else { "0" });
+    old.says("jobs", "1");
     new.says("count done/distant", "0");
 }
 
@@ -406,12 +406,9 @@ fn cancel_only_job(client: &Client, id: &str) {
     assert_no_job_is_left(client);
 }
 
-/// 0.1.4 does not know that a retry has the key `why/ID`, and leaves it behind.
 fn assert_no_job_is_left(client: &Client) {
     let keys = client.ask("list");
-    let is_0_1_4 = matches!(client.version, Version::Released) && std::env::var("KVDB_RELEASE").unwrap() == "c97c4cc2";
-    let excused = if is_0_1_4 { keys.matches("queue/why/").count() } else { 0 };
-    assert_eq!(keys.matches("queue/").count(), excused, "{keys}");
+    assert!(!keys.contains("queue/"), "{keys}");
 }
 
 fn finish_only_job(client: &Client, job: &str, due: Instant) {
@@ -472,7 +469,7 @@ pub(crate) fn scheduled_job(a: Client, b: Client) {
     a.eventually_says("count stopped", "2");
     a.says("count runs", "3");
 
-    // `b` must read the record of this repeated run, which has a next tick if `a` knows that field.
+    // `b` must read the record of this repeated run, which has a next tick.
     a.does(&format!("put once/report {}", soon - 1));
     a.says("delete-tree stop", "2");
     start(&a, &[soon, soon + 3600]);
@@ -521,7 +518,7 @@ pub(crate) fn next_tick(a: Client, b: Client) {
     a.says("count runs/2000", "0");
 }
 
-/// The present code parks such a job again, where 0.1.5 leaves it in `jobs/`.
+/// `a` parks a hurried job again when it gives the job back.
 pub(crate) fn hurried_job(a: Client, b: Client) {
     let id = b.ask("add-job-in 3600 one");
     b.says(&format!("make-due {id}"), "true");
