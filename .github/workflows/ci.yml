@@ -31,7 +31,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with:
-          # The soak builds an earlier release.
+          # The gate reads the last release's manual from git, and the soak builds that release.
           fetch-depth: 0
           persist-credentials: false
       - uses: actions/setup-node@v4

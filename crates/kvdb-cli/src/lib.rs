@@ -34,4 +34,4 @@ mod terminal;
 
 pub use failure::Failure;
 pub use files::import_directory;
-pub use run::run;
+pub use run::{check_arguments, run};

@@ -51,6 +51,15 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     ExitCode::from(code)
 }
 
+/// Parses these arguments as [`run`] does, but runs nothing.
+///
+/// # Errors
+///
+/// Returns the parser's error if the arguments are invalid, or if they ask for the help or the version.
+pub fn check_arguments(arguments: &[OsString]) -> Result<(), clap::Error> {
+    cli::parse(arguments).map(drop)
+}
+
 fn execute(cli: Cli, hint: Arc<OnceLock<String>>) -> Result<(), Failure> {
     // Use two threads, so that keep-alives continue while one thread is blocked on a terminal or a child process.
     let runtime = tokio::runtime::Builder::new_multi_thread()

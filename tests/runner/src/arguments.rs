@@ -41,6 +41,7 @@ pub enum Shortcut {
     Deployments { name: Option<String> },
     Faults(Forwarded),
     Interop(Forwarded),
+    LastManual,
     Mutants(Forwarded),
     Sim { seed: Option<String>, count: Option<String> },
     Systems(Forwarded),

@@ -3,7 +3,7 @@
 # The variables LACKS, USER_ID, SYSTEM, CARGO_SAYS and CARGO_FAILS configure the stubs, and ON_NAME says how the test NAME ends.
 exec 2>&1
 export ROOT="$PWD"
-mkdir -p bin quick crates/kvdb-servers tests/upgrade
+mkdir -p bin quick crates/kvdb-servers tests/last-manual tests/upgrade
 cp "$PACKAGE/../../crates/kvdb-servers/stores.txt" crates/kvdb-servers
 ln -s "$RUNNER" test
 
@@ -114,5 +114,6 @@ stub crates/kvdb-servers/fetch.sh 'for server; do
     [ "$server" != "$LACKS" ] || { echo "Install $server" >&2; exit 1; }
     echo "$server 1.0"
 done'
+stub tests/last-manual/run 'echo "the last manual works"'
 stub tests/upgrade/run 'echo "upgrade: $*."'
 PATH=$PWD/bin:$PATH

@@ -243,6 +243,7 @@ fn wrong_arguments_and_variables_exit_with_2() {
 #[test]
 fn other_commands_get_their_arguments() {
     run("./test upgrade --help redis", 0, "upgrade: --help redis.");
+    run("./test last-manual", 0, "the last manual works");
     run("./test upgrade -- locks", 0, "upgrade: -- locks.");
     let said = run("./test deployments silence | grep ^cargo; echo passed", 0, "passed");
     assert_has(&said, &["--test=cli --test=etcd ", "-- --ignored deployments::silence"]);
