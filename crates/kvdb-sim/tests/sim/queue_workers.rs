@@ -28,7 +28,7 @@ fn succeed(_: RunningJob) -> impl Future<Output = Result<()>> {
 fn open_over(sim: &Sim, transport: impl Transport) -> Handle {
     let backend = sim.backend_with("worker", &Options::new().set("recovery_delay", "0s")).unwrap();
     let kv = Handle::open("injected", Arc::new(Injected::new(backend, Arc::new(transport))), "", &Options::new());
-    kv.inspect(|kv| kvdb_core::internal::set_clock(&kv, wall_clock())).unwrap()
+    kv.inspect(|kv| kvdb_core::internal::set_clock(kv, wall_clock())).unwrap()
 }
 
 /// Starts a healthy worker behind the one that is idle already, adds 20 jobs, and checks that they run soon.
