@@ -24,7 +24,10 @@ async fn history(kv: &Handle) -> Proof {
             2 => {
                 drop(kv.txn().then(put(key, round.to_be_bytes().to_vec())).then(put("last", format!("{round}"))).await?)
             }
-            3 => drop(kv.put(key, "set").if_value("made").await?),
+            3 => match kv.put(key, "set").if_value("made").await {
+                Err(error) if error.is_not_found() || error == kvdb_core::ErrorKind::ValueMismatch => {}
+                written => drop(written?),
+            },
             4 => drop(kv.put(&format!("leased/{round}"), "1").lease(&lease).await?),
             5 => kv.put(&format!("é/{round}/\u{10ffff}"), "").await.map(drop)?,
             _ => {

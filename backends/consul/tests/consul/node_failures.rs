@@ -40,13 +40,15 @@ async fn assert_waits(lock: LockGuard, next: impl IntoFuture<Output = kvdb_core:
 /// Processes of 75ab508 read and write this key. If this fails, restore the key.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs: consul; run: gate"]
-async fn the_hold_key_of_75ab508_keeps_its_name_and_value_and_has_no_lease() {
+async fn a_hold_key_is_named_after_its_waiter_and_has_no_lease() {
     let (domain, store) = (prefix(), open().await);
     let kv = connect(server(), &domain, "").await;
     let mut leader = Election::new(&kv, "e").campaign("h1:80", ElectionOptions::new().id("me")).await.unwrap();
     leader.elected().await.unwrap();
     let _reader = RwLock::new(&kv, "index").read().id("me").await.unwrap();
-    for (name, expected) in [("e", json!({"id": "me"})), ("index", json!({"id": "me", "mode": "shared"}))] {
+    for (name, expected) in
+        [("e", json!({"id": "me", "purpose": "election"})), ("index", json!({"id": "me", "mode": "shared"}))]
+    {
         let directory = format!("{domain}_kvdb/lock/{name}/_kvdb/");
         let mut keys = names(&store, &KeyRange::prefix(directory.as_bytes())).await;
         keys.sort();

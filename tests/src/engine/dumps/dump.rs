@@ -179,7 +179,10 @@ async fn history(kv: &Handle) -> Proof {
             0 => drop(kv.put(&key, format!("{round}")).await?),
             1 => drop(kv.txn().when(present(&key)).then(delete(&key)).otherwise(put(&key, "made")).await?),
             2 => drop(kv.txn().then(put(&key, vec![round, 0xff])).then(put("last", format!("{round}"))).await?),
-            3 => drop(kv.put(&key, "set").if_value("made").await?),
+            3 => match kv.put(&key, "set").if_value("made").await {
+                Err(error) if error.is_not_found() || error == kvdb_core::ErrorKind::ValueMismatch => {}
+                written => drop(written?),
+            },
             _ => {
                 kv.run_transaction(async |tx| {
                     let count = tx.get_value::<u32>("count").await?.unwrap_or(0);
