@@ -124,6 +124,15 @@ impl Upkeep {
                 }
                 continue;
             }
+            // Level 1 lacks the function that trims history, so leave the duty to a client that can trim without it.
+            if client.store.is_read_only() {
+                self.on_duty = false;
+                if is_due(&mut self.asked, ASK) {
+                    expire(link).await?;
+                    store::refresh_level(client, link).await?;
+                }
+                continue;
+            }
             let pause = if self.on_duty { TICK } else { ASK.mul_f64(rand::random_range(0.8..1.2)) };
             if is_due(&mut self.asked, pause) {
                 let rows = link.call(Call::new("on_duty").number(self.client)).await.map_err(failed)?;
@@ -135,8 +144,7 @@ impl Upkeep {
             if self.on_duty && is_due(&mut self.history, HISTORY) {
                 trim(client, link).await?;
             }
-            let may_rewrite = client.config.rewrite_tables && !client.store.is_read_only();
-            if self.on_duty && may_rewrite && is_due(&mut self.shrunk, SHRINK) {
+            if self.on_duty && client.config.rewrite_tables && is_due(&mut self.shrunk, SHRINK) {
                 // This fails if another client reads the table for too long. The next attempt is soon enough.
                 let _ = client.ask(Call::new("kvdb_rewrite").number(DEAD)).await;
             }
@@ -145,12 +153,8 @@ impl Upkeep {
     }
 }
 
-/// Deletes old history. Level 1 lacks the function for that, so this is also where the client on duty notices that the store
-/// has left level 1, or that a restore has brought it back.
+/// Deletes old history. This fails if a restore has brought back level 1, so a failure makes the client check the level.
 async fn trim(client: &Arc<Client>, link: &Link) -> Result<()> {
-    if client.store.is_read_only() {
-        return store::refresh_level(client, link).await;
-    }
     if let Err(error) = client.ask(trim_call(client, false)).await {
         store::refresh_level(client, link).await?;
         return Err(error);

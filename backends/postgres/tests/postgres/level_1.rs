@@ -46,11 +46,15 @@ async fn a_handle_that_may_not_migrate_writes_only_after_another_has_migrated() 
 
 #[tokio::test]
 #[ignore = "needs: postgres; run: gate"]
-async fn a_reader_on_duty_deletes_history_once_the_store_is_migrated() {
+async fn a_reader_expires_leases_but_takes_the_duty_only_once_the_store_is_migrated() {
     let config = level_1();
     let run = |text: &str| sql(server(), &config, text);
     let reader = open(server(), &with!(config.clone(), create = Create::Never)).await;
     get(&reader, "a").await;
+    let duty = run("SELECT last_value FROM @.duty");
+    run("SELECT @.grant_lease(7, 1)");
+    until("the lease is deleted", async || run("SELECT count(*) FROM @.leases") == "0").await;
+    assert_eq!(run("SELECT last_value FROM @.duty"), duty);
     run(&format!(
         "SET search_path = @, pg_temp; {}",
         concat!(include_str!("../../sql/002.sql"), include_str!("../../sql/003.sql"))
