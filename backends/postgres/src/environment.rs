@@ -5,6 +5,7 @@
 
 use std::path::{Path, PathBuf};
 
+use kvdb_core::internal::text;
 use kvdb_core::registry::Environment;
 use kvdb_core::{Options, Result, Secret};
 use kvdb_net::{TlsOptions, invalid};
@@ -28,7 +29,7 @@ pub(crate) fn read(_endpoints: &[String], mut options: Options, environment: &En
     if options.get("sslmode") == Some("") {
         options = options.without("sslmode");
     }
-    let (given, settings) = (dialects::translate(&options)?, Settings::new(environment));
+    let (given, settings) = (dialects::translate(&options)?, Settings::new(environment)?);
     for (variable, option, values) in DEFAULTS {
         if !is_set(&options, option)
             && let Some(value) = one_of(&settings, variable, values)?
@@ -185,20 +186,22 @@ struct Settings<'a> {
 }
 
 impl<'a> Settings<'a> {
-    fn new(environment: &'a Environment) -> Self {
-        let service = environment.get("PGSERVICE").and_then(|name| {
-            let own = environment.get("PGSERVICEFILE").map(PathBuf::from);
-            let own = own.or_else(|| in_home(environment, ".pg_service.conf"));
-            let own = own.or_else(|| in_app_data(environment, ".pg_service.conf"));
-            // Each build of libpq has its own default directory. kvdb uses the directory of Debian's build.
-            let shared = Path::new(environment.get("PGSYSCONFDIR").unwrap_or("/etc/postgresql-common"));
-            let found = own.into_iter().chain([shared.join("pg_service.conf")]).find_map(|file| service(&file, name));
-            if found.is_none() {
-                tracing::warn!(target: NOTICE, "PGSERVICE is ignored: set PGSERVICEFILE to the file with this service");
+    fn new(environment: &'a Environment) -> Result<Self> {
+        let Some(name) = environment.get("PGSERVICE") else { return Ok(Self { environment, service: Vec::new() }) };
+        let own = environment.get("PGSERVICEFILE").map(PathBuf::from);
+        let own = own.or_else(|| in_home(environment, ".pg_service.conf"));
+        let own = own.or_else(|| in_app_data(environment, ".pg_service.conf"));
+        // Each build of libpq has its own default directory. kvdb uses the directory of Debian's build.
+        let shared = Path::new(environment.get("PGSYSCONFDIR").unwrap_or("/etc/postgresql-common"));
+        for file in own.into_iter().chain([shared.join("pg_service.conf")]) {
+            let Ok(bytes) = std::fs::read(&file) else { continue };
+            let services = text::decode(&bytes).map_err(|error| invalid(format!("{}: {error}", file.display())))?;
+            if let Some(service) = service(&services, name) {
+                return Ok(Self { environment, service });
             }
-            found
-        });
-        Self { environment, service: service.unwrap_or_default() }
+        }
+        tracing::warn!(target: NOTICE, "PGSERVICE is ignored: set PGSERVICEFILE to the file with this service");
+        Ok(Self { environment, service: Vec::new() })
     }
 
     fn get(&self, variable: &str) -> Option<&str> {
@@ -216,10 +219,9 @@ impl<'a> Settings<'a> {
 }
 
 /// Returns the options of the service `name` in a file. See <https://www.postgresql.org/docs/current/libpq-pgservice.html>.
-fn service(file: &Path, name: &str) -> Option<Vec<(String, String)>> {
-    let (bytes, header) = (std::fs::read(file).ok()?, format!("[{name}]"));
-    let text = String::from_utf8_lossy(&bytes);
-    let mut lines = text.lines().map(str::trim);
+fn service(services: &str, name: &str) -> Option<Vec<(String, String)>> {
+    let header = format!("[{name}]");
+    let mut lines = services.lines().map(str::trim);
     lines.find(|line| line.starts_with(&header))?;
     let options = lines.take_while(|line| !line.starts_with('[')).filter_map(|line| line.split_once('='));
     Some(

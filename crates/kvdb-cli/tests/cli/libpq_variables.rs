@@ -19,7 +19,14 @@ fn a_wrong_value_in_a_variable_or_in_the_service_file_is_refused() {
         let error = refusal(&[(name, "wrong")]);
         assert!(error.contains(name), "{error}");
     }
-    std::fs::write(kvdb.path("services"), "[shop]\nsslmode=wrong\n").unwrap();
-    let error = refusal(&[("PGSERVICE", "shop"), ("PGSERVICEFILE", "services")]);
-    assert!(error.contains("wrong"), "{error}");
+    let files: [(&[u8], _); 3] = [
+        (b"[shop]\nsslmode=wrong\n", "wrong"),
+        (b"\xef\xbb\xbf[shop]\nsslmode=wrong\n", "wrong"),
+        (b"[shop]\nsslrootcert=z\xfcrich.crt\n", "line 2: expected UTF-8"),
+    ];
+    for (services, expected) in files {
+        std::fs::write(kvdb.path("services"), services).unwrap();
+        let error = refusal(&[("PGSERVICE", "shop"), ("PGSERVICEFILE", "services")]);
+        assert!(error.contains(expected), "{error}");
+    }
 }
