@@ -4,7 +4,7 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 
 use super::{LeaseId, Revision};
-use crate::{Error, ErrorKind, Result};
+use crate::{Error, ErrorKind, Result, text};
 
 /// The action that produced a [`KvPair`]. The numbers in parentheses match those in portworx/kvdb.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -138,8 +138,12 @@ impl KvPair {
 /// Decodes a value as JSON. `key` is used only in errors.
 pub(crate) fn from_json<T: DeserializeOwned>(value: &[u8], key: &str) -> Result<T> {
     let invalid = |message: String| Error::new(ErrorKind::Serialization, message).with_key(key);
-    let json = crate::text::decode(value).map_err(|error| invalid(format!("not JSON: {error}")))?;
-    serde_json::from_str(&json).map_err(|error| invalid(mismatch::<T>(json.as_bytes(), &error)))
+    let parse = |json: &[u8]| serde_json::from_slice(json).map_err(|error| invalid(mismatch::<T>(json, &error)));
+    // serde_json validates the UTF-8 of only the fields that `T` has, so another program's fields cannot fail the read.
+    if text::is_utf8(value) {
+        return parse(text::without_mark(value));
+    }
+    parse(text::decode(value).map_err(|error| invalid(format!("not JSON: {error}")))?.as_bytes())
 }
 
 /// Adds `text` and `json` methods to a type. `$value` is the field to decode, and `$name` is the field that errors use as

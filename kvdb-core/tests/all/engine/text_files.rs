@@ -73,5 +73,16 @@ async fn typed_reads_skip_a_byte_order_mark_and_the_value_keeps_it() {
     assert_eq!(kv.get("c").await.unwrap().unwrap().value, VALUE);
     assert_eq!(KvPair::new("c", utf16(VALUE, u16::to_le_bytes)).json::<Config>().unwrap(), expected);
     let error = KvPair::new("c", utf16("{}", u16::to_le_bytes)).json::<Config>().unwrap_err();
-    assert!(error.to_string().contains("UTF-16 without a byte order mark"), "{error}");
+    assert_eq!(error, ErrorKind::Serialization);
+}
+
+#[test]
+fn a_typed_read_ignores_the_encoding_of_a_field_that_it_skips() {
+    #[derive(serde::Deserialize)]
+    struct Config {
+        port: u16,
+    }
+    let pair = KvPair::new("c", b"{\"port\":1,\"comment\":\"Z\xfcrich\"}".as_slice());
+    assert_eq!(pair.json::<Config>().unwrap().port, 1);
+    assert_eq!(pair.json::<serde_json::Value>().unwrap_err(), ErrorKind::Serialization);
 }
