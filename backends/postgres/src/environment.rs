@@ -195,7 +195,8 @@ impl<'a> Settings<'a> {
         let shared = Path::new(environment.get("PGSYSCONFDIR").unwrap_or("/etc/postgresql-common"));
         for file in own.into_iter().chain([shared.join("pg_service.conf")]) {
             let Ok(bytes) = std::fs::read(&file) else { continue };
-            let services = text::decode(&bytes).map_err(|error| invalid(format!("{}: {error}", file.display())))?;
+            let services = text::decode(&bytes)
+                .map_err(|error| invalid(format!("{}: {error}, or unset PGSERVICE", file.display())))?;
             if let Some(service) = service(&services, name) {
                 return Ok(Self { environment, service });
             }
