@@ -1,14 +1,5 @@
 use bytes::Bytes;
 
-use super::{Error, ErrorKind, Result};
-
-/// Encodes a value as JSON.
-pub(crate) fn to_json<T: serde::Serialize + ?Sized>(value: &T) -> Result<Bytes> {
-    let invalid =
-        |source| Error::new(ErrorKind::Serialization, "the value cannot be written as JSON").with_source(source);
-    serde_json::to_vec(value).map(Bytes::from).map_err(invalid)
-}
-
 /// A string or byte sequence that can be stored as a value without encoding.
 ///
 /// Owned buffers are moved, and a `&Bytes` shares its buffer. Arrays and other borrowed values are copied once.

@@ -271,8 +271,5 @@ impl fmt::Debug for ShardOwners {
 /// `count` of 0 is treated as 1.
 #[must_use]
 pub fn shard_of(key: impl AsRef<[u8]>, count: u32) -> u32 {
-    let step = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
-    let hash = key.as_ref().iter().fold(0xcbf2_9ce4_8422_2325, step);
-    // The low bits of FNV depend only on the low bits of each byte.
-    u32::try_from((hash ^ (hash >> 32)) % u64::from(count.max(1))).unwrap_or(0)
+    u32::try_from(crate::types::stable_hash(key.as_ref()) % u64::from(count.max(1))).unwrap_or(0)
 }

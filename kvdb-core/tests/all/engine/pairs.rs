@@ -61,7 +61,4 @@ async fn floats_come_back_as_they_were_stored() {
         kv.put_value("price", &price).await.unwrap();
         assert_eq!(kv.get_value::<f64>("price").await.unwrap().map(f64::to_bits), Some(price.to_bits()), "{price}");
     }
-    for unrepresentable in [f64::NAN, f64::INFINITY] {
-        assert_eq!(kv.put_value("price", &unrepresentable).await.unwrap().value, "null");
-    }
 }
