@@ -35,12 +35,14 @@ fn retry_all_continues_after_a_job_that_another_operator_has_dropped() {
     let mut owner = kvdb.start(&["lock", "owner", "--", "sh", "-c", "echo held; exec sleep 600"]);
     assert_eq!(owner.line(), "held");
     // These ids fill a pipe, so the command cannot reach the last jobs until its output is read.
-    let ids: Vec<_> = (100..400).map(|number| format!("{number}{}", "x".repeat(900))).collect();
-    let puts: Vec<_> = ids.iter().map(|id| format!("\nput mail/dead/{id} job")).collect();
-    assert_eq!(kvdb.run_with(&["txn"], puts.concat().as_bytes()).code, 0);
+    let ids: Vec<_> = (0..4000).map(|number| format!("{number:016x}-00000000")).collect();
+    for ids in ids.chunks(500) {
+        let puts: Vec<_> = ids.iter().map(|id| format!("\nput mail/dead/{id} job")).collect();
+        assert_eq!(kvdb.run_with(&["txn"], puts.concat().as_bytes()).code, 0);
+    }
     let mut retry = kvdb.start(&["queue", "retry", "mail", "--all"]);
     retry.line();
-    kvdb.ok(&["queue", "drop", "mail", &ids[298]]);
+    kvdb.ok(&["queue", "drop", "mail", &ids[3998]]);
     while !retry.line().is_empty() {}
     assert_eq!(retry.end().code, 3);
     assert_eq!(kvdb.ok(&["ls", "mail/dead"]), "");

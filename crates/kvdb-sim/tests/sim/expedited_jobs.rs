@@ -122,3 +122,36 @@ fn it_does_not_make_later_searches_more_expensive() {
         Ok(())
     });
 }
+
+#[test]
+fn after_its_worker_has_crashed_it_does_not_wait_for_the_backlog() {
+    on_every_profile(async |_, clients| {
+        let [crashing, busy] = clients.map(|kv| Queue::new(&kv, "mail").ttl(20 * SECOND));
+        let mut stranded = vec![hurry(&crashing).await?, hurry(&crashing).await?];
+        drop([crashing.next().await?, crashing.next().await?]);
+        for _ in 0..5 {
+            busy.put("later").await?;
+        }
+        // The claims end within two TTLs, and a busy worker looks for such jobs once per TTL.
+        for _ in 0..70 {
+            busy.put("later").await?;
+            let job = busy.next().await?;
+            stranded.retain(|id| *id != job.id);
+            job.finish().await?;
+            sleep(SECOND).await;
+        }
+        assert_eq!(stranded, [""; 0]);
+        Ok(())
+    });
+}
+
+#[test]
+fn the_jobs_of_a_producer_whose_clock_is_ahead_keep_their_positions() {
+    on_every_profile(async |_, [kv, _]| {
+        let queue = Queue::new(&kv, "mail");
+        let first = queue.put("first").await?;
+        kv.put("mail/jobs/00ffffffffffffff-00000000", "ahead").await?;
+        assert_eq!(queue.next().await?.id, first);
+        Ok(())
+    });
+}

@@ -154,12 +154,12 @@ fn a_retry_that_is_moved_to_the_waiting_jobs_runs_once_and_immediately() {
 }
 
 #[test]
-fn a_job_with_an_unusual_id_runs_without_a_spin() {
+fn a_foreign_key_among_the_jobs_neither_runs_nor_causes_a_spin() {
     for id in ["", "moved/7", "with.two.dots"] {
         on_every_profile(async |sim, [kv, _]| {
             kv.put(&format!("mail/jobs/{id}"), "job").await?;
             let [runs, requests] = run_workers(sim, MINUTE, Duration::ZERO).await?;
-            assert!(runs == 1 && requests < 400, "{runs} runs and {requests} requests for `{id}`");
+            assert!(runs == 0 && requests < 400, "{runs} runs and {requests} requests for `{id}`");
             Ok(())
         });
     }

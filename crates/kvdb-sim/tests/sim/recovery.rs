@@ -12,7 +12,7 @@ use kvdb_core::recipes::{
     Cancellation, Election, ElectionEvent, ElectionOptions, LockManager, Membership, Mirror, OnConflict,
     PersistentLease, PersistentLeaseOptions, Queue, RwLock, Semaphore,
 };
-use kvdb_core::{LockOptions, txn};
+use kvdb_core::{LockOptions, NativeOp, txn};
 use kvdb_sim::inject::{Call, Injected, Transport};
 use kvdb_sim::{Profile, Sim};
 use tokio::sync::watch;
@@ -24,7 +24,7 @@ const DELAY: Duration = Duration::from_secs(16);
 const CLOSED: Duration = Duration::from_secs(17);
 const LONG_TTL: Duration = Duration::from_secs(600);
 
-/// Counts a client's calls. It can blind the client's watches, and hold the replies to its conditional transactions back.
+/// Counts a client's calls. It can blind the client's watches, and hold the replies to its conditional writes back.
 #[derive(Debug, Default)]
 struct Probe {
     is_blind: bool,
@@ -38,7 +38,8 @@ impl Transport for Probe {
         let mut holds_replies = self.holds_replies.subscribe();
         Box::pin(async move {
             request.await;
-            if matches!(call, Call::NativeTxn(txn) if !txn.compares.is_empty() && !txn.then.is_empty()) {
+            let is_write = |op: &NativeOp| !matches!(op, NativeOp::List { .. });
+            if matches!(call, Call::NativeTxn(txn) if !txn.compares.is_empty() && txn.then.iter().any(is_write)) {
                 let _ = holds_replies.wait_for(|holds| !holds).await;
             }
             Ok(())

@@ -17,8 +17,8 @@ pub(crate) struct DirectoryScan<const N: usize> {
     pub(crate) pages: [DirectoryPage; N],
     /// How many clients hold the lock or wait for it.
     pub(crate) lock_waiters: usize,
-    /// The keys of all spans.
-    pub(crate) span_keys: Vec<String>,
+    /// The keys of each span.
+    pub(crate) span_keys: Vec<Vec<String>>,
 }
 
 /// The first `limit` keys in `start..end`.
@@ -33,8 +33,10 @@ pub(crate) struct KeySpan {
 pub(crate) struct ScannedDirectory<'a> {
     /// It ends with a slash.
     pub(crate) prefix: String,
-    /// The greatest name to return. `None` reads to the end of the directory.
-    pub(crate) last: Option<&'a str>,
+    /// The smallest name to count or return.
+    pub(crate) first: &'a str,
+    /// The greatest name to return.
+    pub(crate) last: &'a str,
 }
 
 /// One directory of a scan.
@@ -68,13 +70,14 @@ impl Engine {
             core.ensure_open()?;
             core.require(Capabilities::NATIVE_TXN)?;
             let mut txn = NativeTxn::default();
-            for ScannedDirectory { prefix: directory, last } in directories {
-                let mut range = core.target_range(Target::Tree(directory))?;
-                if let Some(last) = last {
-                    range.end = Bound::Included(core.domain.key(&format!("{directory}{last}"))?);
-                }
+            // `after` can be any stored name, even one with slashes that the handle would trim.
+            let domain = core.domain.untrimmed();
+            for ScannedDirectory { prefix, first, last } in directories {
+                let key = |name: &str| domain.key(&format!("{prefix}{name}"));
+                let all = KeyRange { start: Bound::Included(key(first)?), end: Bound::Included(key(last)?) };
+                let mut range = core.checked_range(all)?;
                 if let Some(after) = after {
-                    let last = core.domain.key(&format!("{directory}{after}"))?;
+                    let last = key(after)?;
                     txn.then.push(count(KeyRange { start: range.start.clone(), end: Bound::Included(last.clone()) }));
                     range = range.beyond(last, false);
                 }
@@ -112,7 +115,8 @@ impl Engine {
             let lock_waiters = page()?.count.and_then(|count| count.try_into().ok()).ok_or_else(mismatched_reply)?;
             let mut span_keys = Vec::new();
             for _ in spans {
-                span_keys.extend(page()?.names.iter().filter_map(|key| core.domain.relative(key)).map(String::from));
+                span_keys
+                    .push(page()?.names.iter().filter_map(|key| core.domain.relative(key)).map(String::from).collect());
             }
             Ok(DirectoryScan { pages, lock_waiters, span_keys })
         };
@@ -120,25 +124,26 @@ impl Engine {
         core.within(scanning).await.map_err(|error| core.explain(Operation::List, name, error))
     }
 
-    /// Returns a directory's keys, or an empty list if they all have leases.
+    /// Returns the pairs in `start..end`, or only the first one if they all have leases.
     ///
     /// # Errors
     /// Fails if the transaction fails. Returns `Unsupported` without NATIVE_TXN.
-    pub(crate) async fn list_unless_leased(&self, directory: &str) -> Result<Vec<KvPair>> {
+    pub(crate) async fn list_unless_leased(&self, start: &str, end: &str) -> Result<Vec<KvPair>> {
         let core = &self.core;
         let list = async {
             core.ensure_open()?;
             core.require(Capabilities::NATIVE_TXN)?;
-            let range = core.target_range(Target::Tree(directory))?;
+            let range = core.target_range(Target::Range(Bound::Included(start), Bound::Excluded(end)))?;
+            let then = vec![NativeOp::List { range: range.clone(), scan: Scan { limit: Some(1), ..Scan::default() } }];
             let otherwise = vec![NativeOp::List { range: range.clone(), scan: Scan::default() }];
             let is_leased =
                 NativeCompare { range, comparison: Comparison::NotEqual, subject: NativeSubject::Lease(None) };
-            let txn = NativeTxn { compares: vec![is_leased], otherwise, ..NativeTxn::default() };
+            let txn = NativeTxn { compares: vec![is_leased], then, otherwise, ..NativeTxn::default() };
             match core.run_txn(txn, None, &mut core.deadline(None)).await?.results.pop() {
                 Some(TxnResult::List(pairs)) => Ok(pairs),
                 _ => Ok(Vec::new()),
             }
         };
-        core.within(list).await.map_err(|error| core.explain(Operation::List, directory, error))
+        core.within(list).await.map_err(|error| core.explain(Operation::List, start, error))
     }
 }

@@ -1,10 +1,10 @@
 //! Methods that let an operator count, list, cancel and revive jobs without a running worker.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use super::Queue;
-use super::layout::{AFTER_ALL_NAMES, Claim, Directory, JobKey, JobKeys, JobState, LastFailure, Span, name_after};
+use super::layout::{Claim, Directory, JobKey, JobKeys, JobState, LastFailure, is_id};
 use super::listing::{self, Claims, JobInfo};
 use crate::{
     Bytes, CallOptions, Error, ErrorKind, Handle, KvPair, Kvdb as _, KvdbExt as _, ListOptions, Result, Target, Txn,
@@ -62,7 +62,7 @@ impl Queue {
     /// # Errors
     /// Returns one of the [common errors](crate::Kvdb#errors) if listing the keys fails.
     pub async fn len(&self) -> Result<u64> {
-        self.layout().unfinished_jobs().list(&self.kv).count().await
+        Ok(self.layout().unfinished_jobs().keys(&self.kv).await?.len() as u64)
     }
 
     /// Returns whether all jobs are finished or dead.
@@ -70,7 +70,7 @@ impl Queue {
     /// # Errors
     /// Returns one of the [common errors](crate::Kvdb#errors) if listing the keys fails.
     pub async fn is_empty(&self) -> Result<bool> {
-        Ok(self.len().await? == 0)
+        Ok(self.layout().unfinished_jobs().first_keys(&self.kv, 1).await?.is_empty())
     }
 
     /// Counts the jobs in each state.
@@ -82,20 +82,19 @@ impl Queue {
     pub async fn stats(&self) -> Result<QueueStats> {
         let layout = self.layout();
         let now = self.now();
-        let present = name_after(now, Duration::ZERO);
-        let count = async |span: Span| span.list(&self.kv).count().await;
-        let dead = async { self.kv.count(&layout.prefix(Directory::Dead)).await };
-        let (jobs, in_backoff, scheduled, claims, dead) = tokio::try_join!(
-            count(layout.jobs_unless_scheduled_from(&present)),
-            count(layout.span(Directory::Failed, &present, AFTER_ALL_NAMES)),
-            count(layout.span(Directory::Scheduled, &present, AFTER_ALL_NAMES)),
-            Claims::read(self),
-            dead
-        )?;
+        let unfinished = layout.unfinished_jobs();
+        let dead = layout.all_of(Directory::Dead);
+        let (jobs, claims, dead) =
+            tokio::try_join!(unfinished.keys(&self.kv), Claims::read(self), dead.keys(&self.kv))?;
+        let count_unclaimed =
+            |state| jobs.iter().filter(|key| JobState::of(layout, key, None, now) == state).count() as u64;
+        let in_backoff = count_unclaimed(JobState::Retrying);
+        let scheduled = count_unclaimed(JobState::Scheduled);
         let claimed = claims.len() as u64 + in_backoff;
         let retrying = claims.ids(Claim::Failed).count() as u64 + in_backoff;
-        let waiting = jobs.saturating_sub(claimed);
-        let oldest_due = if waiting > 0 { listing::oldest_due(self, &claims, now).await? } else { None };
+        let waiting = (jobs.len() as u64).saturating_sub(scheduled + claimed);
+        let oldest_due = listing::oldest_due(layout, &jobs, &claims, now).filter(|_| waiting > 0);
+        let dead = dead.len() as u64;
         Ok(QueueStats { waiting, claimed, retrying, scheduled, dead, oldest_due })
     }
 
@@ -143,9 +142,6 @@ impl Queue {
     /// Makes a retrying or scheduled job due now.
     ///
     /// The job keeps its attempt count, and queues behind the jobs that are already due.
-    ///
-    /// A delayed job also keeps its id, which contains its original time. If its worker then dies, drops it or calls
-    /// [`Job::fail`](super::Job::fail), the job waits behind all jobs that are due before that time.
     ///
     /// If the job is in another state or does not exist, this method changes nothing and returns `false`. To retry a
     /// dead job, use [`revive`](Self::revive).
@@ -217,7 +213,7 @@ impl Queue {
     /// Returns one of the [common errors](crate::Kvdb#errors) if listing the keys fails.
     pub async fn dead(&self) -> Result<Vec<KvPair>> {
         let directory = self.layout().prefix(Directory::Dead);
-        let mut dead = self.kv.list(&directory).await?;
+        let mut dead = self.layout().all_of(Directory::Dead).pairs(&self.kv).await?;
         for pair in &mut dead {
             pair.key.drain(..directory.len());
         }
@@ -252,7 +248,7 @@ impl Queue {
     /// # Errors
     /// Returns `NotFound` if no dead job has this id. See also the [common errors](crate::Kvdb#errors).
     pub async fn discard(&self, id: &str) -> Result<()> {
-        if self.commit(self.layout().discard(id)).await? { Ok(()) } else { Err(self.not_dead(id)) }
+        if is_id(id) && self.commit(self.layout().discard(id)).await? { Ok(()) } else { Err(self.not_dead(id)) }
     }
 
     /// Puts a dead job back into the queue, as if it had never been tried.

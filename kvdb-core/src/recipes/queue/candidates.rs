@@ -13,7 +13,8 @@ use tokio::time::Instant;
 use super::claim::ClaimOutcome;
 use super::finder::{self, Amount, JobRequest, WaitHints};
 use super::layout::Candidate;
-use super::{Job, Queue, SPREAD_LASTS, restored};
+use super::restored::check_claims;
+use super::{Job, Queue, SPREAD_LASTS};
 use crate::Result;
 
 /// How long a search's results are used before they count as stale.
@@ -78,7 +79,7 @@ impl Candidates {
     }
 
     pub(super) async fn search(&mut self, queue: &Queue, has_watch_lock: bool) -> Result<WaitHints> {
-        restored::expire_claims(queue, queue.ttl).await?;
+        check_claims(queue, queue.ttl).await?;
         self.contention.take_if(|contention| contention.at.elapsed() >= SPREAD_LASTS);
         let taken = std::mem::take(&mut self.taken);
         self.searched = Instant::now();

@@ -379,7 +379,7 @@ impl Job {
     /// was sent. On Consul, a job has no lock delay.
     #[must_use]
     pub fn valid_until(&self) -> Option<std::time::Instant> {
-        self.lease.kept.valid_until().filter(|_| !self.claim.is_lost())
+        self.lease.kept.valid_until().filter(|_| !self.claim.is_lost() && !self.queue.kv.engine().is_closed())
     }
 
     /// Returns a fence for writes that must not happen once the job has been lost.

@@ -42,7 +42,7 @@ pub(super) struct Claims(HashMap<String, Claim>);
 impl Claims {
     pub(super) async fn read(queue: &Queue) -> Result<Self> {
         let layout = queue.layout();
-        let pairs = queue.kv.list(&layout.prefix(Directory::Claims)).await?;
+        let pairs = layout.all_of(Directory::Claims).pairs(&queue.kv).await?;
         let claim = |pair: &KvPair| Some((layout.name_in(Directory::Claims, &pair.key)?.to_owned(), Claim::of(pair)));
         Ok(Self(pairs.iter().filter_map(claim).filter(|(_, claim)| *claim != Claim::Restored).collect()))
     }
@@ -65,7 +65,7 @@ pub(super) async fn first_jobs(queue: &Queue, state: JobState, limit: usize) -> 
     let layout = queue.layout();
     let now = queue.now();
     let mut copies = match state {
-        JobState::Dead => queue.kv.list(&layout.prefix(Directory::Dead)).limit(limit).await?,
+        JobState::Dead => layout.all_of(Directory::Dead).first_pairs(&queue.kv, limit).await?,
         JobState::Waiting | JobState::Running | JobState::Retrying | JobState::Scheduled => {
             live_copies(queue, state, limit, now).await?
         }
@@ -95,8 +95,9 @@ async fn live_copies(queue: &Queue, state: JobState, limit: usize, now: SystemTi
     let layout = queue.layout();
     let claims = Claims::read(queue).await?;
     let present = name_after(now, Duration::ZERO);
-    let list =
-        async |directory, start: &str, end: &str| layout.span(directory, start, end).list(&queue.kv).limit(limit).await;
+    let list = async |directory, start: &str, end: &str| {
+        layout.span(directory, start, end).first_pairs(&queue.kv, limit).await
+    };
     let claimed = async |kind, limit| {
         let mut keys: Vec<String> = claims.ids(kind).map(|id| layout.key(Directory::Jobs, id)).collect();
         keys.sort();
@@ -105,7 +106,7 @@ async fn live_copies(queue: &Queue, state: JobState, limit: usize, now: SystemTi
     };
     let mut copies = match state {
         JobState::Waiting => [
-            queue.kv.list(&layout.prefix(Directory::Jobs)).limit(limit.saturating_add(claims.len())).await?,
+            layout.all_of(Directory::Jobs).first_pairs(&queue.kv, limit.saturating_add(claims.len())).await?,
             list(Directory::Failed, FIRST_NAME, &present).await?,
             list(Directory::Scheduled, FIRST_NAME, &present).await?,
         ]
@@ -131,21 +132,10 @@ pub(super) async fn one_job(queue: &Queue, id: &str) -> Result<Option<JobInfo>> 
     Ok(Some(StoredJob { id, state, copy, attempts: keys.attempts(), why: keys.why.as_ref() }.describe(layout, now)))
 }
 
-/// Returns when the job that has waited longest became due. It reads the first names of three directories.
-pub(super) async fn oldest_due(queue: &Queue, claims: &Claims, now: SystemTime) -> Result<Option<SystemTime>> {
-    let layout = queue.layout();
-    let present = name_after(now, Duration::ZERO);
-    let first = async |directory, end: &str, limit| {
-        layout.span(directory, FIRST_NAME, end).list(&queue.kv).limit(limit).names().await
-    };
-    let (jobs, failed, scheduled) = tokio::try_join!(
-        first(Directory::Jobs, AFTER_ALL_NAMES, claims.len() + 1),
-        first(Directory::Failed, &present, 1),
-        first(Directory::Scheduled, &present, 1),
-    )?;
-    let keys = jobs.iter().chain(&failed).chain(&scheduled);
-    let waiting = keys.filter(|key| claims.state(layout, key, now) == Some(JobState::Waiting));
-    Ok(waiting.filter_map(|key| time_in_name(layout, key)).min().map(|due| due.min(now)))
+/// Returns when the job that has waited longest became due, given the keys of all unfinished jobs.
+pub(super) fn oldest_due(layout: Layout<'_>, keys: &[String], claims: &Claims, now: SystemTime) -> Option<SystemTime> {
+    let waiting = keys.iter().filter(|key| claims.state(layout, key, now) == Some(JobState::Waiting));
+    waiting.filter_map(|key| time_in_name(layout, key)).min().map(|due| due.min(now))
 }
 
 fn time_in_name(layout: Layout<'_>, key: &str) -> Option<SystemTime> {

@@ -148,7 +148,7 @@ struct Shared {
     leases: Arc<Mutex<SpareLeases>>,
     finder: JobFinder,
     contention: next::Contention,
-    /// When a clone last checked for claims that have no lease.
+    /// When a clone last checked the claims.
     claims_checked: Mutex<Option<Instant>>,
     /// Counts the claims in flight: each holds a clone of this `Arc`.
     claiming: Arc<()>,

@@ -7,8 +7,9 @@ use tokio::time::Instant;
 
 use super::claim::{ClaimOutcome, claim_and_finish};
 use super::finder::{self, Amount, JobRequest, WaitHints};
+use super::restored::check_claims;
 use super::waiter::{Heartbeat, Waiter};
-use super::{Job, Queue, SPREAD_LASTS, restored};
+use super::{Job, Queue, SPREAD_LASTS};
 use crate::Result;
 use crate::types::Mutex;
 
@@ -35,7 +36,7 @@ impl Contention {
 
 /// Claims a job, and waits for one if necessary. After an error, the worker has lost its position among the idle workers.
 pub(super) async fn wait_and_claim(queue: &Queue) -> Result<Job> {
-    restored::expire_claims(queue, queue.ttl).await?;
+    check_claims(queue, queue.ttl).await?;
     let mut hints = match claim_first(queue, &mut None).await? {
         ControlFlow::Break(job) => return Ok(job),
         ControlFlow::Continue(hints) => hints,

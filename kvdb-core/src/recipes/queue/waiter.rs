@@ -9,7 +9,8 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::finder::WaitHints;
-use super::{Queue, restored, runtime_ended};
+use super::restored::check_claims;
+use super::{Queue, runtime_ended};
 use crate::backend::sleep;
 use crate::types::{Cancellation, LockPurpose};
 use crate::{Error, ErrorKind, Kvdb as _, KvdbExt as _, LockLayout, LockOptions, Result, Watch};
@@ -20,8 +21,8 @@ const WATCH_LOCK_TTL: Duration = Duration::from_secs(5);
 /// Other programs' lock layouts would mistake the queue's own keys for waiters.
 pub(super) const WATCH_LOCK_LAYOUT: LockLayout = LockLayout::Kvdb;
 
-/// The minimum interval between an idle worker's checks for claims without a lease. A busy worker checks once per TTL.
-const SEARCH_WHILE_WAITING: Duration = Duration::from_secs(1);
+/// The minimum interval between an idle worker's checks of the claims. A busy worker checks once per TTL.
+const CHECK_WHILE_WAITING: Duration = Duration::from_secs(1);
 
 /// Signals that a worker's future is still being polled. If the heartbeat stops, the worker loses its position so that it
 /// cannot delay the others.
@@ -88,8 +89,7 @@ impl Waiter {
             Stage::First => self.stage = Stage::Watching(queue.kv.watch_tree(&queue.name).await?),
             Stage::Watching(changes) => {
                 // If this check deletes a claim, the watch delivers that deletion and wakes the worker.
-                let search =
-                    OptionFuture::from(hints.has_claims.then(|| restored::expire_claims(queue, SEARCH_WHILE_WAITING)));
+                let search = OptionFuture::from(hints.has_claims.then(|| check_claims(queue, CHECK_WHILE_WAITING)));
                 let next_search = search.await.transpose()?.flatten();
                 let next_search = next_search.map(|at| sleep(at.saturating_duration_since(Instant::now())));
                 tokio::select! {

@@ -46,13 +46,18 @@ pub(super) async fn in_order(ctx: Ctx) -> Proof {
     Ok(())
 }
 
-/// Stores jobs with the ids `000`, `001` and so on, and claims for the first of them, as workers write them.
+fn id(number: usize) -> String {
+    format!("{number:016x}-00000000")
+}
+
+/// Stores jobs with the ids of 0, 1 and so on, and claims for the first of them, as workers write them.
 async fn fill(kv: &Handle, jobs: usize, claimed: usize) -> Proof {
     let lease = kv.lease(kv.limits().nearest_ttl(Duration::from_secs(600))).await?;
     let put =
         |key: &String| if key.contains("/claims/") { txn::put(key, "").lease(&lease) } else { txn::put(key, "1") };
     let keys = [("jobs", jobs), ("claims", claimed), ("tries", claimed)];
-    let keys = keys.iter().flat_map(|(kind, count)| (0..*count).map(move |id| format!("jobs/{kind}/{id:03}")));
+    let keys =
+        keys.iter().flat_map(|(kind, count)| (0..*count).map(move |number| format!("jobs/{kind}/{}", id(number))));
     for keys in keys.collect::<Vec<_>>().chunks(16) {
         keys.iter().fold(kv.txn(), |all, key| all.then(put(key))).await?.or_err()?;
     }
@@ -70,16 +75,16 @@ pub(super) async fn back_among_many(ctx: Ctx) -> Proof {
     let (kv, other) = (ctx.open().await?, ctx.open().await?);
     fill(&other, 80, 70).await?;
     let queue = Queue::new(&kv, "jobs");
-    ensure_eq!(finish_next(&queue).await?, ("070".to_owned(), 1));
-    for (back, later) in [(&["000"][..], "071"), (&["007", "008", "040"], "072"), (&["064", "069"], "073")] {
+    ensure_eq!(finish_next(&queue).await?, (id(70), 1));
+    for (back, later) in [(&[0][..], 71), (&[7, 8, 40], 72), (&[64, 69], 73)] {
         // That is what the end of a lease does.
-        for id in back {
-            other.delete(&format!("jobs/claims/{id}")).await?;
+        for number in back {
+            other.delete(&format!("jobs/claims/{}", id(*number))).await?;
         }
-        for id in back {
-            ensure_eq!(finish_next(&queue).await?, ((*id).to_owned(), 2));
+        for number in back {
+            ensure_eq!(finish_next(&queue).await?, (id(*number), 2));
         }
-        ensure_eq!(finish_next(&queue).await?, (later.to_owned(), 1));
+        ensure_eq!(finish_next(&queue).await?, (id(later), 1));
     }
     Ok(())
 }
@@ -88,12 +93,12 @@ pub(super) async fn after_others(ctx: Ctx) -> Proof {
     let (kv, other) = (ctx.open().await?, ctx.open().await?);
     fill(&other, 320, 0).await?;
     let queue = Queue::new(&kv, "jobs");
-    ensure_eq!(finish_next(&queue).await?.0, "000");
-    let done: Vec<usize> = (1..40).filter(|id| *id != 13).collect();
+    ensure_eq!(finish_next(&queue).await?.0, id(0));
+    let done: Vec<String> = (1..40).filter(|number| *number != 13).map(id).collect();
     for ids in done.chunks(16) {
-        ids.iter().fold(other.txn(), |all, id| all.then(txn::delete(format!("jobs/jobs/{id:03}")))).await?.or_err()?;
+        ids.iter().fold(other.txn(), |all, id| all.then(txn::delete(format!("jobs/jobs/{id}")))).await?.or_err()?;
     }
-    for id in ["013", "040", "041"] {
+    for id in [13, 40, 41].map(id) {
         ensure_eq!(finish_next(&queue).await?.0, id);
     }
     Ok(())
@@ -106,7 +111,7 @@ pub(super) async fn clones(ctx: Ctx) -> Proof {
     let jobs = futures_util::future::try_join_all((0..6).map(|_| next(&queue))).await?;
     let mut ids: Vec<&str> = jobs.iter().map(|job| &*job.id).collect();
     ids.sort_unstable();
-    ensure_eq!(ids, ["000", "001", "002", "003", "004", "005"]);
+    ensure_eq!(ids, Vec::from_iter((0..6).map(id)));
     Ok(())
 }
 
@@ -266,13 +271,13 @@ pub(super) async fn restored_claim(ctx: Ctx) -> Proof {
     let (queue, living) = (Queue::new(&kv, "jobs"), Queue::new(&other, "jobs"));
     living.put("runs").await?;
     let running = next(&living).await?;
-    restore_running(&other, "000").await?;
-    ensure_eq!(finish_next(&queue).await?, ("000".to_owned(), 2));
+    restore_running(&other, &id(0)).await?;
+    ensure_eq!(finish_next(&queue).await?, (id(0), 2));
     let restore = async {
         eventually("it waits", async || Ok(kv.lock_holder("jobs/turn").await?.is_some())).await?;
-        restore_running(&other, "001").await
+        restore_running(&other, &id(1)).await
     };
-    ensure_eq!(tokio::try_join!(finish_next(&queue), restore)?.0.0, "001");
+    ensure_eq!(tokio::try_join!(finish_next(&queue), restore)?.0.0, id(1));
     Ok(running.finish().await?)
 }
 
@@ -295,10 +300,11 @@ pub(super) async fn revived_among_many_workers(ctx: Ctx) -> Proof {
     let queue = Queue::new(&kv, "jobs");
     let round = || futures_util::future::try_join_all((0..WORKERS).map(|_| finish_next(&queue)));
     round().await?;
-    kv.put("jobs/dead/0", "revived").await?;
-    queue.revive("0").await?;
+    let revived = id(0);
+    kv.put(&format!("jobs/dead/{revived}"), "revived").await?;
+    queue.revive(&revived).await?;
     let mut passed = 0;
-    while round().await?.iter().all(|(id, _)| id != "0") {
+    while round().await?.iter().all(|(id, _)| *id != revived) {
         passed += WORKERS;
         ensure!(passed <= BACKLOG / 64 + WORKERS, "{passed} jobs have passed it");
     }

@@ -8,11 +8,12 @@
 //! is waiting.
 
 use std::collections::{BTreeSet, HashSet, VecDeque};
+use std::time::Duration;
 
 use super::parked::ParkedJobs;
 use super::{FoundJobs, Search, WaitHints};
 use crate::recipes::queue::Queue;
-use crate::recipes::queue::layout::{Candidate, Directory, Layout};
+use crate::recipes::queue::layout::{Candidate, Directory, Layout, name_after};
 use crate::recipes::queue::waiter::WATCH_LOCK_LAYOUT;
 use crate::{Kvdb as _, KvdbExt as _, Result, txn};
 
@@ -47,23 +48,24 @@ impl CachingSearch {
         self.read_budget = self.read_budget.saturating_add(earned);
         let mut refills = self.read_budget >= self.ids.len() + self.parked.keys.len();
         let all_jobs = layout.unfinished_jobs();
-        let all_claims = layout.prefix(Directory::Claims);
+        let all_claims = layout.all_of(Directory::Claims);
         loop {
-            let jobs = async { if refills { all_jobs.list(&queue.kv).names().await.map(Some) } else { Ok(None) } };
+            let jobs = async { if refills { all_jobs.keys(&queue.kv).await.map(Some) } else { Ok(None) } };
             let (left_to_others, claims, jobs) =
-                tokio::try_join!(left_to_others(search), queue.kv.list(&all_claims).names(), jobs)?;
+                tokio::try_join!(left_to_others(search), all_claims.keys(&queue.kv), jobs)?;
             if let Some(keys) = jobs {
                 self.refill(layout, keys);
             }
             let claims: HashSet<&str> =
                 claims.iter().filter_map(|key| layout.name_in(Directory::Claims, key)).collect();
-            let waiting = self.ids.iter().filter(|id| !claims.contains(id.as_str()) && search.may_pick(id));
+            let waiting = self.ids.iter().filter(|id| !claims.contains(id.as_str()) && !picked.contains(*id));
             let mut waiting = waiting.take(left_to_others + wanted).map(|id| Candidate::new(id)).collect();
             let next_due = self.parked.add_due_jobs(queue, &mut waiting, picked);
             let candidates: VecDeque<_> = waiting.into_iter().skip(left_to_others).take(wanted).collect();
             if refills || !candidates.is_empty() {
                 let hints = WaitHints { has_claims: !claims.is_empty(), has_other_waiters: true, next_due };
-                return Ok(FoundJobs { candidates, hints });
+                let has_future_id = self.ids.last().is_some_and(|id| *id > name_after(queue.now(), Duration::ZERO));
+                return Ok(FoundJobs { candidates, hints, has_future_id });
             }
             refills = true;
         }

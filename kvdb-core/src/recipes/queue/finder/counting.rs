@@ -13,17 +13,20 @@
 //! at a *horizon*: a name a few thousand jobs ahead, estimated from the timestamps in that page's ids. After a short
 //! page, there is no horizon.
 //!
+//! The counts include foreign keys, so no mark may lie after one. A search sees the foreign keys that it lists. A key
+//! that appears before a mark is noticed through the counts, or else by the periodic check of the claims.
+//!
 //! If an operator deletes a running job, its claim is orphaned. Until that claim ends, it can hide one waiting job before
 //! the last mark.
 
 use std::time::{Duration, SystemTime};
 
-use super::parked::ParkedJobs;
+use super::parked::{FirstKeys, ParkedJobs};
 use super::{Amount, FoundJobs, Search, WaitHints};
 use crate::Result;
 use crate::engine::for_recipes::{DirectoryPage, DirectoryScan, KeySpan, ScannedDirectory};
 use crate::recipes::queue::Queue;
-use crate::recipes::queue::layout::{Candidate, Directory, JobName, name_after};
+use crate::recipes::queue::layout::{AFTER_ALL_NAMES, Candidate, Directory, FIRST_NAME, JobName, is_id, name_after};
 
 /// The minimum number of claimed jobs between two marks.
 const JOBS_PER_MARK: usize = 8;
@@ -44,6 +47,7 @@ pub(super) struct CountingSearch {
     horizon: Horizon,
     /// The first few parked jobs.
     parked: ParkedJobs,
+    has_future_id: bool,
 }
 
 /// The jobs and the claims of a queue at one revision: counted up to an id, and listed after it.
@@ -52,7 +56,7 @@ struct Page {
     claims: DirectoryPage,
     /// How many workers hold the watch lock or wait for it.
     idle_workers: usize,
-    parked_keys: Vec<String>,
+    span_keys: Vec<Vec<String>>,
     /// The name at which the read of `jobs/` stopped, or `None` if it had no horizon.
     horizon: Option<String>,
 }
@@ -64,8 +68,14 @@ impl Page {
 
     /// Returns the last id up to which both lists are complete, or `None` if they reach the end of the queue.
     fn end(&self) -> Option<&String> {
-        let full = [&self.jobs, &self.claims].into_iter().filter(|page| page.is_full);
-        full.filter_map(|page| page.names.last()).chain(&self.horizon).min()
+        let last_job = self.jobs.names.last();
+        let jobs_end = last_job.filter(|_| self.jobs.is_full);
+        let claims_end = self.claims.names.last().filter(|last| self.claims.is_full && Some(*last) < last_job);
+        jobs_end.into_iter().chain(claims_end).chain(&self.horizon).min()
+    }
+
+    fn first_foreign_name(&self) -> Option<&String> {
+        [&self.jobs, &self.claims].into_iter().filter_map(|page| page.names.iter().find(|name| !is_id(name))).min()
     }
 }
 
@@ -100,9 +110,12 @@ impl Horizon {
 
 impl CountingSearch {
     pub(super) async fn search(&mut self, search: &Search<'_>) -> Result<FoundJobs> {
-        let Search { queue, request, wanted, picked } = search;
-        let limit = (2 * JOBS_PER_MARK + picked.len() + wanted).min(MOST_NAMES);
-        let mut page = self.first_page(queue, limit).await?;
+        let Search { queue, request, wanted, picked, .. } = search;
+        let mut limit = (2 * JOBS_PER_MARK + picked.len() + wanted).min(MOST_NAMES);
+        let mut first_foreign = queue.shared.finder.foreign_claim.lock().clone();
+        self.drop_marks_after(first_foreign.as_ref());
+        let mut page = self.first_page(search, limit).await?;
+        let parked_limit = limit;
         let has_claims = page.claims.count_before > 0 || !page.claims.names.is_empty();
         let has_other_waiters = page.idle_workers > 1;
         let left_to_others = if request.has_watch_lock { 0 } else { page.idle_workers };
@@ -115,24 +128,32 @@ impl CountingSearch {
         let mut claimed_in_a_row = Some(0);
         loop {
             self.horizon.follow(&page);
+            if let Some(name) = page.first_foreign_name() {
+                first_foreign = first_foreign.into_iter().chain([name.clone()]).min();
+                self.drop_marks_after(first_foreign.as_ref());
+                limit = MOST_NAMES;
+            }
             let end = page.end();
-            for id in page.jobs.names.iter().take_while(|id| end.is_none_or(|end| *id <= end)) {
-                if page.claims.names.binary_search(id).is_err() {
+            let claims: Vec<&String> = page.claims.names.iter().filter(|name| is_id(name)).collect();
+            let ids = page.jobs.names.iter().filter(|name| is_id(name));
+            for id in ids.take_while(|id| end.is_none_or(|end| *id <= end)) {
+                if claims.binary_search(&id).is_err() {
                     claimed_in_a_row = None;
-                    waiting.extend(search.may_pick(id).then(|| Candidate::new(id)));
+                    waiting.extend((!picked.contains(id)).then(|| Candidate::new(id)));
                 } else if let Some(count) = &mut claimed_in_a_row {
                     *count += 1;
-                    if *count % JOBS_PER_MARK == 0 {
+                    if *count % JOBS_PER_MARK == 0 && first_foreign.as_ref().is_none_or(|name| id < name) {
                         self.mark(id, queue.now());
                     }
                 }
             }
             if waiting.len() >= left_to_others + fewest || end.is_none() {
                 // Unless the page is the last one, limit the result: an unread job could sort before the later parked jobs.
-                let known = if end.is_some() { waiting.len() } else { waiting.len().max(limit) };
+                let known = if end.is_some() { waiting.len() } else { waiting.len().max(parked_limit) };
                 let next_due = self.parked.add_due_jobs(queue, &mut waiting, picked);
                 let candidates = waiting.into_iter().take(known).skip(left_to_others).collect();
-                return Ok(FoundJobs { candidates, hints: WaitHints { has_claims, has_other_waiters, next_due } });
+                let hints = WaitHints { has_claims, has_other_waiters, next_due };
+                return Ok(FoundJobs { candidates, hints, has_future_id: self.has_future_id });
             }
             page = self.read(queue, end.map(String::as_str), limit, &[]).await?;
         }
@@ -146,30 +167,44 @@ impl CountingSearch {
         }
     }
 
+    fn drop_marks_after(&mut self, foreign_name: Option<&String>) {
+        if let Some(name) = foreign_name {
+            self.marks.retain(|mark| mark < name);
+        }
+    }
+
     async fn read(&self, queue: &Queue, after: Option<&str>, limit: usize, spans: &[KeySpan]) -> Result<Page> {
         let layout = queue.layout();
         let horizon = self.horizon.name.as_deref().filter(|horizon| after < Some(*horizon));
+        let directory =
+            |directory, last| ScannedDirectory { prefix: layout.prefix(directory), first: FIRST_NAME, last };
         let directories = [
-            ScannedDirectory { prefix: layout.prefix(Directory::Jobs), last: horizon },
-            ScannedDirectory { prefix: layout.prefix(Directory::Claims), last: None },
+            directory(Directory::Jobs, horizon.unwrap_or(AFTER_ALL_NAMES)),
+            directory(Directory::Claims, AFTER_ALL_NAMES),
         ];
         let scan = queue.kv.engine().scan_directories(&directories, after, limit, &layout.watch_lock(), spans).await?;
         let DirectoryScan { pages: [jobs, claims], lock_waiters, span_keys } = scan;
-        Ok(Page {
-            jobs,
-            claims,
-            idle_workers: lock_waiters,
-            parked_keys: span_keys,
-            horizon: horizon.map(str::to_owned),
-        })
+        Ok(Page { jobs, claims, idle_workers: lock_waiters, span_keys, horizon: horizon.map(str::to_owned) })
     }
 
     /// Reads the parked jobs, and the page that follows the last valid mark. A mark is valid if no waiting job precedes it.
-    async fn first_page(&mut self, queue: &Queue, limit: usize) -> Result<Page> {
+    async fn first_page(&mut self, search: &Search<'_>, limit: usize) -> Result<Page> {
+        let queue = search.queue;
         let page = loop {
             let spans = self.parked.spans(queue, limit);
-            let mut page = self.read(queue, self.marks.last().map(String::as_str), limit, &spans.all).await?;
-            self.parked.keys = page.parked_keys.drain(..).collect();
+            let future_id = search.looks_ahead.then(|| {
+                let present = name_after(queue.now(), Duration::ZERO);
+                FirstKeys { span: queue.layout().span(Directory::Jobs, &present, AFTER_ALL_NAMES), limit: 1 }
+            });
+            let requests = spans.all.iter().chain(&future_id).map(|FirstKeys { span, limit }| KeySpan {
+                start: span.start.clone(),
+                end: span.end.clone(),
+                limit: *limit,
+            });
+            let requests: Vec<_> = requests.collect();
+            let mut page = self.read(queue, self.marks.last().map(String::as_str), limit, &requests).await?;
+            self.has_future_id = page.span_keys.get(spans.all.len()).is_some_and(|keys| !keys.is_empty());
+            self.parked.refill(queue, &spans, std::mem::take(&mut page.span_keys)).await?;
             // If the spans ended at a job that has since been removed, read again to find the next scheduled job.
             if spans.reach_the_end || self.parked.next_scheduled(queue).is_some() {
                 break page;

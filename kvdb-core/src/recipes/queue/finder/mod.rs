@@ -6,6 +6,7 @@
 
 mod caching;
 mod counting;
+mod hurried;
 mod parked;
 
 use std::collections::{HashSet, VecDeque};
@@ -13,6 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 use tracing::Instrument as _;
 
 use self::caching::{CachingSearch, MOST_CHECKED};
@@ -20,8 +22,8 @@ use self::counting::CountingSearch;
 pub(super) use self::parked::NextDue;
 use super::layout::Candidate;
 use super::{Queue, runtime_ended};
-use crate::types::{Mutex, Slashes};
-use crate::{Kvdb as _, Result};
+use crate::Result;
+use crate::types::Mutex;
 
 /// The most waiting jobs that one search keeps for the clones of a queue.
 const MOST_KEPT: usize = 256;
@@ -54,6 +56,8 @@ pub(super) struct FoundJobs {
     /// Empty if no job is waiting.
     pub(super) candidates: VecDeque<Candidate>,
     pub(super) hints: WaitHints,
+    /// Whether `jobs/` has an id that lies in the future. Only known if the search [asked](Search::looks_ahead).
+    has_future_id: bool,
 }
 
 /// What a worker needs to know when it starts or stops waiting for jobs.
@@ -73,15 +77,8 @@ struct Search<'a> {
     wanted: usize,
     /// The ids that other clones are claiming.
     picked: HashSet<String>,
-}
-
-impl Search<'_> {
-    /// Returns `false` if a clone is claiming the job, or if this handle cannot address the job's key because it trims slashes.
-    fn may_pick(&self, id: &str) -> bool {
-        let has_stray_slash = id.split('/').any(str::is_empty);
-        let is_out_of_reach = has_stray_slash && self.queue.kv.info().slashes == Slashes::Trim;
-        !is_out_of_reach && !self.picked.contains(id)
-    }
+    /// Whether to look for an id in `jobs/` that lies in the future.
+    looks_ahead: bool,
 }
 
 /// The finder that the clones of a queue share.
@@ -92,6 +89,8 @@ pub(super) struct JobFinder {
     requests: AtomicU64,
     /// The keys of jobs that were deleted since the last search. `None` if the algorithm caches no ids.
     gone: Option<Mutex<Vec<String>>>,
+    /// The first foreign name in `claims/`, as of the last check.
+    foreign_claim: Mutex<Option<String>>,
 }
 
 impl JobFinder {
@@ -101,11 +100,18 @@ impl JobFinder {
         } else {
             Algorithm::Caching(CachingSearch::default())
         };
-        let last_search = LastSearch { algorithm, found: FoundJobs::default(), next_request: 0, picked: Vec::new() };
+        let last_search = LastSearch {
+            algorithm,
+            found: FoundJobs::default(),
+            next_request: 0,
+            picked: Vec::new(),
+            looked_ahead: None,
+        };
         Self {
             last_search: last_search.into(),
             requests: AtomicU64::new(0),
             gone: (!has_native_txn).then(Mutex::default),
+            foreign_claim: Mutex::default(),
         }
     }
 
@@ -126,6 +132,12 @@ impl JobFinder {
         }
     }
 
+    /// Records the first foreign name in `claims/`. Returns `true` if it is new, and so may have hidden a job.
+    pub(super) fn note_foreign_claim(&self, name: Option<&str>) -> bool {
+        let known = std::mem::replace(&mut *self.foreign_claim.lock(), name.map(str::to_owned));
+        name.is_some() && name != known.as_deref()
+    }
+
     fn take_gone(&self) -> Vec<String> {
         self.gone.as_ref().map(|gone| std::mem::take(&mut *gone.lock())).unwrap_or_default()
     }
@@ -140,7 +152,7 @@ pub(super) async fn find(queue: &Queue, request: JobRequest) -> Result<FoundJobs
             Amount::One => last.pick_one(&clone, request).await?.into_iter().collect(),
             Amount::Many(_) => last.take_all(&clone, request).await?,
         };
-        Ok(FoundJobs { candidates, hints: last.found.hints })
+        Ok(FoundJobs { candidates, ..last.found })
     };
     // Dropping the `JoinSet` aborts the task.
     let mut task = JoinSet::new();
@@ -161,6 +173,8 @@ struct LastSearch {
     next_request: u64,
     /// The jobs that clones are claiming.
     picked: Vec<Weak<str>>,
+    /// When a search last found that no hurried job is stranded.
+    looked_ahead: Option<Instant>,
 }
 
 impl LastSearch {
@@ -226,12 +240,16 @@ impl LastSearch {
             Amount::Many(jobs) => jobs.max(request.spread),
             Amount::One => requests.saturating_add(2 * request.spread).min(MOST_KEPT),
         };
-        let search = Search { queue, request, wanted, picked };
+        let looks_ahead = self.looked_ahead.is_none_or(|at| at.elapsed() >= queue.ttl);
+        let search = Search { queue, request, wanted, picked, looks_ahead };
         self.found = match &mut self.algorithm {
             Algorithm::Counting(counting) => counting.search(&search).await?,
             Algorithm::Caching(caching) => caching.search(&search, requests).await?,
         };
         self.next_request = next_request;
+        if looks_ahead && !hurried::put_stranded_first(&search, &mut self.found).await? {
+            self.looked_ahead = Some(Instant::now());
+        }
         Ok(())
     }
 }

@@ -5,8 +5,8 @@ use std::time::{Duration, SystemTime};
 
 use tokio::time::Instant;
 
+use crate::Result;
 use crate::backend::sleep;
-use crate::engine::for_recipes::KeySpan;
 use crate::recipes::queue::Queue;
 use crate::recipes::queue::layout::{AFTER_ALL_NAMES, Candidate, Directory, FIRST_NAME, JobName, Span, name_after};
 
@@ -49,26 +49,32 @@ pub(super) struct ParkedJobs {
 }
 
 /// The ranges that a search reads in both directories of parked jobs: the due jobs, and the next ones to become due.
-pub(super) struct ParkedSpans {
-    pub(super) all: [KeySpan; 5],
+pub(super) struct ParkedSpans<'a> {
+    pub(super) all: [FirstKeys<'a>; 5],
     /// `false` if the spans stop at the next scheduled job that the previous search found.
     pub(super) reach_the_end: bool,
 }
 
+/// The first `limit` keys of a span.
+pub(super) struct FirstKeys<'a> {
+    pub(super) span: Span<'a>,
+    pub(super) limit: usize,
+}
+
 impl ParkedJobs {
-    pub(super) fn spans(&self, queue: &Queue, limit: usize) -> ParkedSpans {
+    pub(super) fn spans<'a>(&self, queue: &'a Queue, limit: usize) -> ParkedSpans<'a> {
         let now = name_after(queue.now(), Duration::ZERO);
         let distant = name_after(queue.now(), queue.retry_policy().delay().longest.saturating_mul(4));
-        let span = |directory, start: &str, end: &str, limit| {
-            let Span { start, end } = queue.layout().span(directory, start, end);
-            KeySpan { start, end, limit }
+        let span = |directory, start: &str, end: &str, limit| FirstKeys {
+            span: queue.layout().span(directory, start, end),
+            limit,
         };
         // Read two keys, in case the first one is hidden.
         let mut next_scheduled = span(Directory::Scheduled, &now, AFTER_ALL_NAMES, 2);
         // Narrow the range if possible, because etcd counts all its keys, regardless of the limit.
         let known = self.next_scheduled(queue);
         if let Some(known) = known {
-            next_scheduled.end = format!("{known}{AFTER_ALL_NAMES}");
+            next_scheduled.span.end = format!("{known}{AFTER_ALL_NAMES}");
         }
         let all = [
             span(Directory::Failed, FIRST_NAME, &now, limit),
@@ -78,6 +84,26 @@ impl ParkedJobs {
             next_scheduled,
         ];
         ParkedSpans { all, reach_the_end: known.is_none() }
+    }
+
+    /// Replaces the keys with those that a search has read in `spans`. Reads a span again if foreign keys took up room.
+    pub(super) async fn refill(
+        &mut self,
+        queue: &Queue,
+        spans: &ParkedSpans<'_>,
+        read: Vec<Vec<String>>,
+    ) -> Result<()> {
+        let mut all = BTreeSet::new();
+        for (FirstKeys { span, limit }, mut keys) in spans.all.iter().zip(read) {
+            let was_full = keys.len() >= *limit;
+            keys.retain(|key| queue.layout().parked_name(key).is_some());
+            if was_full && keys.len() < *limit {
+                keys = span.first_keys(&queue.kv, *limit).await?;
+            }
+            all.extend(keys);
+        }
+        self.keys = all;
+        Ok(())
     }
 
     /// Returns the key of the first scheduled job that is not due.

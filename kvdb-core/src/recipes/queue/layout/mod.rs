@@ -1,7 +1,8 @@
 //! Defines a queue's keys, the states of a job, and the transitions between them. No other module builds key names.
 //!
 //! Keys are relative to the queue's name. `ID` is the time at which the job was first due, followed by 32 further bits, so ids
-//! sort by time. `NAME` is `DUE.PAUSE.ID`. Times are hexadecimal microseconds.
+//! sort by time. `NAME` is `DUE.PAUSE.ID`. Times are hexadecimal microseconds. A key with any other name is *foreign*: it
+//! belongs to someone else, and the queue neither counts nor touches it.
 //!
 //! | state | keys | transitions |
 //! |---|---|---|
@@ -30,28 +31,31 @@
 //!
 //! A delayed job is *hurried* if `make_due` has made it due early. Its id still lies in the future, so it would sort
 //! behind newer jobs if it waited in `jobs/`. For such a job, `give_back` and `revive` park it, and a failure uses `park`
-//! instead of `mark_failed`.
+//! instead of `mark_failed`. If its claim expires, it does wait in `jobs/`, where the finder looks for it separately.
 
 mod candidate;
+mod span;
 mod state;
 mod transitions;
 mod values;
 
-use std::ops::Bound;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 pub(super) use self::candidate::{Candidate, HurriedJob};
+pub(super) use self::span::Span;
 pub use self::state::JobState;
 pub(super) use self::state::{Claim, JobKeys};
 pub(super) use self::transitions::{ClaimReply, FinishReply, ParkedReply, Parking, Pause};
 pub(super) use self::values::{FailedAttempt, LastFailure, Tries};
-use crate::builders::List;
 use crate::engine::for_recipes::{microseconds, unix_microseconds};
-use crate::{Handle, KvdbExt as _};
 
-/// The bounds of all names in the directories of parked jobs.
+/// The bounds of all names that a queue writes.
 pub(super) const FIRST_NAME: &str = "0";
 pub(super) const AFTER_ALL_NAMES: &str = "g";
+
+/// The lengths of an id's two parts.
+const TIME_DIGITS: usize = 16;
+const SERIAL_DIGITS: usize = 8;
 
 const WATCH_LOCK: &str = "turn";
 
@@ -70,6 +74,17 @@ impl Directory {
     /// The directories that store job values.
     const WITH_JOBS: [Self; 4] = [Self::Jobs, Self::Failed, Self::Scheduled, Self::Dead];
 
+    const ALL: [Self; 7] =
+        [Self::Jobs, Self::Claims, Self::Tries, Self::Failed, Self::Scheduled, Self::Dead, Self::Reasons];
+
+    /// Returns whether a queue writes keys with such a name in this directory.
+    pub(super) fn accepts(self, name: &str) -> bool {
+        match self {
+            Self::Failed | Self::Scheduled => JobName::parse(name).is_some(),
+            Self::Jobs | Self::Claims | Self::Tries | Self::Dead | Self::Reasons => is_id(name),
+        }
+    }
+
     const fn name(self) -> &'static str {
         match self {
             Self::Jobs => "jobs",
@@ -83,26 +98,13 @@ impl Directory {
     }
 }
 
-/// The half-open key range `start..end`.
-#[derive(Debug)]
-pub(super) struct Span {
-    pub(super) start: String,
-    pub(super) end: String,
-}
-
-impl Span {
-    pub(super) fn list<'a>(&'a self, kv: &'a Handle) -> List<'a, Handle> {
-        kv.list_range(Bound::Included(&self.start), Bound::Excluded(&self.end))
-    }
-}
-
 /// The keys of one queue.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Layout<'a> {
     pub(super) queue: &'a str,
 }
 
-impl Layout<'_> {
+impl<'a> Layout<'a> {
     pub(super) fn key(self, directory: Directory, name: &str) -> String {
         format!("{}/{}/{name}", self.queue, directory.name())
     }
@@ -111,9 +113,16 @@ impl Layout<'_> {
         self.key(directory, "")
     }
 
-    /// Returns the name of a key within a directory, or `None` if the key is elsewhere.
+    /// Returns the name of a key within a directory, or `None` if the key is elsewhere or foreign.
     pub(super) fn name_in(self, directory: Directory, key: &str) -> Option<&str> {
-        key.strip_prefix(self.queue)?.strip_prefix('/')?.strip_prefix(directory.name())?.strip_prefix('/')
+        let name =
+            key.strip_prefix(self.queue)?.strip_prefix('/')?.strip_prefix(directory.name())?.strip_prefix('/')?;
+        directory.accepts(name).then_some(name)
+    }
+
+    /// Returns whether the key is one of this queue's, and not foreign.
+    pub(super) fn owns(self, key: &str) -> bool {
+        Directory::ALL.into_iter().any(|directory| self.name_in(directory, key).is_some())
     }
 
     /// Returns the name of a parked key within its directory, or `None` for any other key.
@@ -143,18 +152,19 @@ impl Layout<'_> {
         self.key(Directory::Claims, "0")
     }
 
-    pub(super) fn span(self, directory: Directory, start: &str, end: &str) -> Span {
-        Span { start: self.key(directory, start), end: self.key(directory, end) }
+    pub(super) fn span(self, directory: Directory, start: &str, end: &str) -> Span<'a> {
+        Span { layout: self, start: self.key(directory, start), end: self.key(directory, end) }
+    }
+
+    /// Returns the span of a whole directory.
+    pub(super) fn all_of(self, directory: Directory) -> Span<'a> {
+        self.span(directory, FIRST_NAME, AFTER_ALL_NAMES)
     }
 
     /// Returns the span of all jobs that are not dead.
-    pub(super) fn unfinished_jobs(self) -> Span {
-        self.jobs_unless_scheduled_from(AFTER_ALL_NAMES)
-    }
-
-    /// Like [`Layout::unfinished_jobs`], but excludes scheduled jobs whose names sort at or after `name`.
-    pub(super) fn jobs_unless_scheduled_from(self, name: &str) -> Span {
-        Span { start: self.key(Directory::Failed, FIRST_NAME), end: self.key(Directory::Scheduled, name) }
+    pub(super) fn unfinished_jobs(self) -> Span<'a> {
+        let start = self.key(Directory::Failed, FIRST_NAME);
+        Span { layout: self, start, end: self.key(Directory::Scheduled, AFTER_ALL_NAMES) }
     }
 }
 
@@ -173,12 +183,16 @@ pub(super) struct JobName<'a> {
 }
 
 impl<'a> JobName<'a> {
+    /// Returns `None` for a foreign name.
     pub(super) fn parse(name: &'a str) -> Option<Self> {
-        let time = |digits| u64::from_str_radix(digits, 16).ok().map(Duration::from_micros);
-        let due = UNIX_EPOCH.checked_add(time(name.get(..16)?)?)?;
-        let Some((_, rest)) = name.split_once('.') else { return Some(Self { id: name, due, pause: None }) };
-        let (pause, id) = rest.split_once('.')?;
-        Some(Self { id, due, pause: Some(time(pause)?) })
+        let time = |digits| u64::from_str_radix(digits, 16).ok().filter(|_| is_hex(digits)).map(Duration::from_micros);
+        let (due, rest) = name.split_at_checked(TIME_DIGITS)?;
+        let due = UNIX_EPOCH.checked_add(time(due)?)?;
+        if is_id(name) {
+            return Some(Self { id: name, due, pause: None });
+        }
+        let (pause, id) = rest.strip_prefix('.')?.split_once('.')?;
+        is_id(id).then_some(Self { id, due, pause: Some(time(pause)?) })
     }
 
     fn format(id: &str, now: SystemTime, pause: Duration) -> String {
@@ -186,16 +200,21 @@ impl<'a> JobName<'a> {
     }
 }
 
-/// Returns whether `id` has the format of the ids that kvdb generates.
-fn is_generated_id(id: &str) -> bool {
-    let is_hex = |text: &str, digits| text.len() == digits && text.bytes().all(|byte| byte.is_ascii_hexdigit());
-    id.split_once('-').is_some_and(|(time, random)| is_hex(time, 16) && is_hex(random, 8))
+fn is_hex(text: &str) -> bool {
+    text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
+}
+
+/// Returns whether `name` has the format of the ids that kvdb generates.
+pub(super) fn is_id(name: &str) -> bool {
+    let has_digits = |text: &str, digits| text.len() == digits && is_hex(text);
+    name.split_once('-')
+        .is_some_and(|(time, serial)| has_digits(time, TIME_DIGITS) && has_digits(serial, SERIAL_DIGITS))
 }
 
 /// Returns the job's id if `key` is a claim key in any queue.
 pub(super) fn claimed_id(key: &str) -> Option<&str> {
-    let (directory, id) = key.rsplit_once('/')?;
-    (directory.ends_with(Directory::Claims.name()) && is_generated_id(id)).then_some(id)
+    let (path, id) = key.rsplit_once('/')?;
+    (path.rsplit('/').next() == Some(Directory::Claims.name()) && is_id(id)).then_some(id)
 }
 
 /// A key that stores a job's value, in any queue.
@@ -208,8 +227,7 @@ impl<'a> JobKey<'a> {
     pub(super) fn parse(key: &'a str) -> Option<Self> {
         let (path, name) = key.rsplit_once('/')?;
         let (queue, directory) = path.rsplit_once('/')?;
-        let id = JobName::parse(name)?.id;
-        let has_jobs = Directory::WITH_JOBS.iter().any(|known| known.name() == directory);
-        (has_jobs && is_generated_id(id)).then_some(Self { queue })
+        let has_job = Directory::WITH_JOBS.iter().any(|known| known.name() == directory && known.accepts(name));
+        has_job.then_some(Self { queue })
     }
 }

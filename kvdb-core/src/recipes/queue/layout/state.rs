@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::SystemTime;
 
-use super::{Directory, JobName, Layout, Tries};
+use super::{Directory, JobName, Layout, Tries, is_id};
 use crate::{Compare, Handle, KvPair, KvdbExt as _, Result, Revision, txn};
 
 /// The state of a job in a [`Queue`](crate::recipes::Queue). It is displayed as its name in lower case.
@@ -74,7 +74,7 @@ impl Claim {
 }
 
 /// A snapshot of one job's keys. It omits parked keys that only a scan could find, because `tries/ID` does not name them.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(in crate::recipes::queue) struct JobKeys {
     pub(super) id: String,
     claim: Option<KvPair>,
@@ -95,6 +95,9 @@ impl JobKeys {
 
     /// Reads the keys of a job. That takes a second request if `tries/ID` names a parked key.
     pub(in crate::recipes::queue) async fn read(kv: &Handle, layout: Layout<'_>, id: &str) -> Result<Self> {
+        if !is_id(id) {
+            return Ok(Self::default());
+        }
         let keys = Self::DIRECTORIES.map(|directory| layout.key(directory, id));
         let why = layout.key(Directory::Reasons, id);
         let mut parked_key = None;
