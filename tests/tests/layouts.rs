@@ -367,8 +367,14 @@ async fn recipes_write_the_released_layouts() -> Result<()> {
     let written = soon(written()).await?;
     for release in RELEASES {
         for (recipe, rows) in fixture(release) {
-            let released = shapes(&rows);
+            // A mirror's `own` and `intact` have replaced `committed`. Releases up to 0.1.14 ignore them, and `newest`.
+            let released = Vec::from_iter(shapes(&rows).iter().map(|shape| shape.replace(r#""committed":5,"#, "")));
             let mut written = shapes(&written[&recipe]);
+            for shape in &mut written {
+                if let (Some(start), Some(end)) = (shape.find(r#","own":"#), shape.rfind('}')) {
+                    shape.replace_range(start..end, "");
+                }
+            }
             // Up to 0.1.4, only dead jobs have the key `why/ID`. Those releases ignore it beside other jobs, and ignore its further fields.
             if !released.iter().any(|shape| shape.contains("/why/")) {
                 written.retain(|shape| !shape.contains("/why/"));

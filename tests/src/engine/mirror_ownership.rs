@@ -175,7 +175,8 @@ impl Decorator for Cramped {
             return Err(Error::new(ErrorKind::TooLarge { limit: Self::OPS }, "the batch replaces too much"));
         }
         let outcome = self.inner.commit(batch).await?;
-        if self.fails && format!("{batch:?}").contains("new/") {
+        let is_new = |op: &Op| matches!(op, Op::Put { key, .. } if key.to_string().contains("new/"));
+        if self.fails && batch.ops.iter().any(is_new) {
             self.is_down.store(true, Ordering::SeqCst);
             return Err(down().with_retry(Retry::Ambiguous));
         }
@@ -269,7 +270,7 @@ impl Decorator for Moved {
         let mut batch = batch.clone();
         for op in &mut batch.ops {
             if let Op::Put { value, .. } = op {
-                *value = String::from_utf8_lossy(value).replace(r#""committed":"#, r#""committed":1000"#).into();
+                *value = String::from_utf8_lossy(value).replace(r#""own":[0,"#, r#""own":[0,1000"#).into();
             }
         }
         self.0.commit(&batch).await

@@ -252,12 +252,12 @@ pub(super) async fn refuse_loss(from: Side, to: Side) -> Proof {
     let change = |key: &str, action| (key.to_owned(), action, true);
     ensure_eq!(changes, [change("a", MirrorAction::Overwrite), change("extra", MirrorAction::Delete)]);
     drop(preview);
-    // The mirror still continues from its position.
+    // Once no value conflicts, the mirror continues beside the other key.
     one.put("c", "1").await?;
-    if one.capabilities().contains(Capabilities::REVISION_READS | Capabilities::WATCH_RESUME) {
-        run(mirror).await?;
-        ensure!(target.get("c").await?.is_some() && target.get("extra").await?.is_some());
-    }
+    expect_kind(soon("a mirror", mirror.once().run()).await?, &ErrorKind::NotEmpty)?;
+    target.delete("a").await?;
+    run(careful(&one)).await?;
+    ensure_eq!(target.list("").names().await?, ["a", "c", "extra", "same"]);
     run(Mirror::new(&one, &target).delete().compare()).await?;
     ensure_eq!(content(&target).await?, content(&one).await?);
     Ok(())

@@ -31,7 +31,7 @@ Examples:
   kvdb mirror redb:a.redb redb:b.redb --once --delete    delete other keys of TO
 
 A mirror is a replica, not a backup: keys that FROM loses are deleted from TO. Stop the mirror before you restore FROM. If the \
-mirror can prove that FROM has lost data, it deletes and overwrites nothing without --delete, but many restores leave no proof. \
+mirror can prove that FROM has lost data, it deletes and overwrites nothing without --delete, but some restores leave no proof. \
 Two-way mirroring is unsupported.
 
 The command first compares the two stores and writes the differences to TO. Then it applies every change of FROM. A \
@@ -40,13 +40,11 @@ deleted when it is deleted in FROM, so it stays after the mirror has ended; --sk
 Keys are relative to the domain of their store.
 
 TO also stores the revision that has been copied. After any interruption, the same command continues there. If the history \
-of FROM does not reach back to it, the stores are compared again; from Consul, ZooKeeper and Redis they always are. Changes that others \
-make in TO are only noticed by a comparison, which can delete them. Use --dry-run to list them.
+of FROM does not reach back to it, the stores are compared again; from Consul, ZooKeeper and Redis they always are.
 
-Without --delete, the command refuses to start if FROM is empty, or if a comparison would delete or overwrite keys that others \
-wrote to TO before its first run or since it last copied a key. Keys that others write to TO are no longer protected \
-once the mirror has copied another key, which it does without a check while it runs and when it resumes. A key that another \
-client writes during a comparison can also be deleted without --delete.
+Without --delete, the command never deletes or overwrites a key that others wrote to TO. It fails if FROM has another value for \
+such a key, and otherwise leaves the key alone. The first run and --compare also fail if FROM lacks such a key, and any run \
+fails if FROM is empty and TO would lose its keys. Use --dry-run to list these keys.
 
 Only one mirror at a time can write to TO. Another one waits for a short time and exits with 5. After a crash, the next \
 mirror can start within a few seconds. Ctrl-C is safe at any time: exit code 0, or 130 with --once.

@@ -9,33 +9,52 @@ use crate::{Bytes, Key, KvPair, Limits, TxnOp};
 const OPS: usize = 500;
 /// The maximum size in bytes of a commit with several changes.
 const BYTES: usize = 1 << 20;
-/// How many bytes a position can grow by during a run, excluding the last copied key.
+/// How many bytes a position can grow by in one commit, excluding the last copied key.
 const POSITION: usize = 256;
 
 /// The capacity that a commit has for changes, after subtracting its conditions and the position.
 #[derive(Clone, Debug)]
 pub(super) struct Room {
     ops: usize,
-    /// The maximum size in bytes of a commit with several changes.
+    /// The bytes that the changes and the position share.
     bytes: usize,
-    /// The maximum size in bytes of a commit with one change.
-    most: usize,
+    /// The size of the last position.
+    pub(super) position: usize,
     /// The bytes that the domain adds to a key.
     domain: usize,
+    /// How often a commit names each key: once in its write, and perhaps once in a condition.
+    mentions: usize,
 }
 
 impl Room {
-    /// Computes the capacity for a store with these limits. `guards` are the keys in the commit's conditions, `note` is
-    /// the position's key, and `position` is the position's size at the start of a copy.
-    pub(super) fn new(limits: &Limits, domain: &str, guards: [&Key; 2], note: &Key, position: usize) -> Self {
-        let taken = guards.iter().map(|key| key.len()).sum::<usize>() + note.len() + position + POSITION;
-        let most = limits.batch_bytes.saturating_sub(taken);
-        let ops = limits.batch_ops.saturating_sub(guards.len() + 1).clamp(1, OPS);
-        Self { ops, bytes: most.min(BYTES), most, domain: domain.len() + 1 }
+    /// Computes the capacity for a store with these limits. `guards` are the keys in every commit's conditions, and `note`
+    /// is the position's key.
+    pub(super) fn new(limits: &Limits, domain: &str, guards: [&Key; 2], note: &Key) -> Self {
+        let taken = guards.iter().map(|key| key.len()).sum::<usize>() + note.len() + POSITION;
+        let ops = limits.batch_ops.saturating_sub(guards.len() + 1).max(1);
+        Self {
+            ops,
+            bytes: limits.batch_bytes.saturating_sub(taken),
+            position: 0,
+            domain: domain.len() + 1,
+            mentions: 1,
+        }
+    }
+
+    /// Leaves room for a condition on each changed key.
+    pub(super) const fn with_conditions(self) -> Self {
+        Self { mentions: 2, ..self }
     }
 
     fn bytes_of(&self, key: &str, value: Option<&Bytes>) -> usize {
-        self.domain + key.len() + value.map_or(0, Bytes::len)
+        self.mentions * (self.domain + key.len()) + value.map_or(0, Bytes::len)
+    }
+
+    /// Returns whether so many changes fit. `longest` is the length of their longest key.
+    fn fits(&self, changes: usize, bytes: usize, longest: usize) -> bool {
+        let free = self.bytes.saturating_sub(self.position);
+        let free = if changes == 1 { free } else { free.min(BYTES) };
+        changes <= (self.ops / self.mentions).clamp(1, OPS) && bytes + 6 * longest <= free
     }
 }
 
@@ -61,8 +80,7 @@ impl Batch {
 
     /// Returns whether the batch fits in one commit.
     pub(super) fn fits(&self, room: &Room) -> bool {
-        let most = if self.changes.len() == 1 { room.most } else { room.bytes };
-        self.changes.len() <= room.ops && self.bytes + 6 * self.longest <= most
+        room.fits(self.changes.len(), self.bytes, self.longest)
     }
 
     /// Adds a change, replacing any earlier change to the same key.
@@ -80,7 +98,7 @@ impl Batch {
         let together =
             Self { changes: BTreeMap::new(), bytes: self.bytes + more.bytes, longest: self.longest.max(more.longest) };
         let ops = self.changes.len() + more.changes.len();
-        if !self.is_empty() && (ops > room.ops || together.bytes + 6 * together.longest > room.bytes) {
+        if !self.is_empty() && !more.is_empty() && !room.fits(ops, together.bytes, together.longest) {
             return Err(more);
         }
         self.changes.extend(more.changes);
@@ -105,11 +123,9 @@ impl Batch {
         parts
     }
 
-    /// Returns the change if there is only one.
-    pub(super) fn only(&self) -> Option<(&str, Option<&Bytes>)> {
-        let mut changes = self.changes.iter();
-        let (key, value) = changes.next()?;
-        changes.next().is_none().then_some((key, value.as_ref()))
+    /// Removes a change that is not going to be written.
+    pub(super) fn skip(&mut self, key: &str) {
+        self.changes.remove(key);
     }
 
     pub(super) fn into_changes(self) -> impl Iterator<Item = (String, Option<Bytes>)> {
@@ -143,7 +159,7 @@ mod tests {
     use super::*;
 
     fn room(ops: usize, bytes: usize) -> Room {
-        Room { ops, bytes, most: 2 * bytes, domain: 0 }
+        Room { ops, bytes, position: 0, domain: 0, mentions: 1 }
     }
 
     fn batch(keys: &[&str], room: &Room) -> Batch {
@@ -164,7 +180,7 @@ mod tests {
         long.set("b".to_owned(), Some(Bytes::from(vec![0; 300])), &room);
         let parts = long.parts(&room);
         assert_eq!(parts.iter().map(|part| part.fits(&room)).collect::<Vec<_>>(), [true, false, true]);
-        assert_eq!(parts[1].only().map(|(key, _)| key), Some("b"));
+        assert_eq!(parts[1].ops().iter().map(TxnOp::key).collect::<Vec<_>>(), ["b"]);
     }
 
     #[test]

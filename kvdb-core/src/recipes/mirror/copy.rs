@@ -3,14 +3,14 @@
 use super::batch::{Batch, is_same};
 use super::decision::Refusal;
 use super::names::Names;
-use super::position::Position;
-use super::preview::Protected;
+use super::position::{Position, Witness};
 use super::route::Route;
 use super::run::{Run, Stop, stop_for_names_error, stop_for_source_error};
+use super::survey::{Expectation, Survey};
 use super::target::Target;
 use super::{MirrorPreview, MirrorReason, MirrorStage};
 use crate::recipes::sorted::{Side, Sorted, next};
-use crate::{Kvdb, Result, Revision, Snapshot};
+use crate::{KvPair, Kvdb, Result, Revision, Snapshot};
 
 /// After this many unchanged keys, the position is saved even if there is nothing to copy.
 const SAME: u64 = 5_000;
@@ -23,21 +23,18 @@ pub(super) struct Comparison<'a> {
     pub(super) intact_at: Option<Revision>,
     /// If set, the comparison may only create keys, and this is the reason.
     pub(super) refusal: Option<&'a Refusal>,
+    pub(super) expected: Expectation,
 }
 
 impl Run {
-    /// Makes the target equal to the source at one revision. Returns the position from which to follow the source,
+    /// Gives the target the keys that the source has at one revision. Returns the position from which to follow the source,
     /// along with the copied snapshot if the source has no history.
     pub(super) async fn copy(
         &mut self,
         target: &mut Target,
         comparison: Comparison<'_>,
     ) -> Result<(Position, Option<Snapshot>), Stop> {
-        let Comparison { reason, begun, intact_at, refusal } = comparison;
-        if !self.settings.delete && refusal.is_none() {
-            MirrorPreview::check(&self.route, self.leased.skips).await?;
-        }
-        self.enter(MirrorStage::Copying(reason));
+        let Comparison { reason, begun, intact_at, refusal, expected } = comparison;
         let Route { from, to, .. } = self.route.clone();
         let prefix = self.route.directory();
         let snapshot = match self.route.source_has_history() {
@@ -54,59 +51,71 @@ impl Run {
         if let Some(revision) = intact_at {
             self.check_source(revision).await?;
         }
-        if let Some(refusal) = refusal {
-            // Preview the same state that will be copied, not a later one.
-            let preview = match &snapshot {
-                Some(snapshot) => MirrorPreview::new(&self.route, snapshot, None, self.leased.skips),
-                None => MirrorPreview::new(&self.route, &from, Some(source.revision()), self.leased.skips),
-            };
-            let damage = async { preview.await?.damage(Protected::All).await };
-            if let Some(damage) = damage.await.map_err(stop_for_source_error)? {
-                return Err(refusal.error(&damage).into());
-            }
-        }
-        // The source had keys when the run began. It may have lost its data since.
-        if is_empty && begun.is_none() && !self.settings.delete && present.peek().await?.is_some() {
-            return Err(Self::source_is_empty(&self.route.prefix).into());
-        }
         if snapshot.is_none() {
             source.pin();
         }
-        self.progress.revision = snapshot.as_ref().map_or(source.revision(), Snapshot::revision);
+        let revision = snapshot.as_ref().map_or(source.revision(), Snapshot::revision);
+        let mut survey = Survey::default();
+        // The folder key's copy lies outside the directory, so a target that trims is surveyed even if that is empty.
+        if !self.settings.delete && begun.is_none() && (self.route.target_trims() || present.peek().await?.is_some()) {
+            survey = self.survey(target, snapshot.as_ref(), revision, expected).await.map_err(stop_for_source_error)?;
+            self.refuse_damage(&survey, refusal, is_empty)?;
+        }
+        self.enter(MirrorStage::Copying(reason));
+        self.progress.revision = revision;
         let names = self.names(snapshot.as_ref(), self.progress.revision).await;
         let mut names = names.map_err(if begun.is_some() { stop_for_names_error } else { stop_for_source_error })?;
         names.read_copies(&self.route, after.as_deref().unwrap_or_default()).await?;
         if self.settings.counted {
             self.progress.total = Some(source.count().await.map_err(stop_for_source_error)?);
         }
-        let is_resumed = begun.is_some();
         let mut position = match begun {
             Some(begun) => begun,
             None => {
                 let position = self.route.begin(self.progress.revision);
                 // Save the position first, so that a restart resumes this copy rather than an older position.
-                target.begin(&position).await?;
+                target.adopt(&survey.foreign_revisions);
+                target.commit(&mut Batch::default(), &position).await?;
                 self.report();
                 self.is_whole = true;
                 position
             }
         };
         self.pending_comparison = None;
-        let (mut batch, mut same) = (Batch::default(), 0);
+        let mut batch = Batch::default();
+        let mut same = 0;
+        // If the interrupted copy has not recorded the newest of its keys, the newest of all remains unknown.
+        let tracks_newest = after.is_none() || position.newest.is_some();
+        let mut newest_revision = position.newest.as_ref().map_or(Revision::ZERO, |newest| newest.revision);
+        let mut newest: Option<KvPair> = None;
         loop {
             // Read the source separately, because its errors are handled differently from the target's.
             source.peek().await.map_err(stop_for_source_error)?;
             let Some(side) = next(&mut source, &mut present).await? else { break };
             self.progress.read += u64::from(!matches!(side, Side::Right(_)));
+            if let Side::Left(ours) | Side::Both(ours, _) = &side
+                && tracks_newest
+                && ours.modified_index > newest_revision
+            {
+                newest_revision = ours.modified_index;
+                newest = Some(ours.clone());
+            }
             let Some(side) = self.leased.filter(side).and_then(|side| names.pair_up(side)) else { continue };
             let (key, change) = match side {
-                // Copying the key again records that it is the mirror's own.
-                Side::Both(ours, theirs) if is_resumed && target.may_lack_position(&theirs) => {
+                Side::Both(ours, theirs) if is_same(&ours, &theirs) => (ours.key, None),
+                // If another writer has changed the key since the survey, the commit refuses to overwrite it.
+                Side::Both(ours, theirs) => {
+                    target.expect(&ours.key, theirs.modified_index);
                     (ours.key, Some(Some(ours.value)))
                 }
-                Side::Both(ours, theirs) if is_same(&ours, &theirs) => (ours.key, None),
-                Side::Left(pair) | Side::Both(pair, _) => (pair.key, Some(Some(pair.value))),
-                Side::Right(pair) => (pair.key, Some(None)),
+                Side::Left(ours) => {
+                    target.expect(&ours.key, Revision::ZERO);
+                    (ours.key, Some(Some(ours.value)))
+                }
+                Side::Right(theirs) => {
+                    let deletion = target.expect(&theirs.key, theirs.modified_index).then_some(None);
+                    (theirs.key, deletion)
+                }
             };
             let more = match change {
                 Some(value) => Batch::of(key.clone(), value, target.room()),
@@ -115,14 +124,50 @@ impl Run {
             same += u64::from(more.is_empty());
             let full = batch.merge(more, target.room()).err();
             if full.is_some() || same >= SAME || !batch.fits(target.room()) {
-                self.write(target, &batch, &position).await?;
-                (batch, same) = (full.unwrap_or_default(), 0);
+                position.newest = newest.take().as_ref().map(Witness::of_put).or(position.newest);
+                self.write(target, batch, &position).await?;
+                batch = full.unwrap_or_default();
+                same = 0;
             }
             position.copied = Some(key);
         }
         position.copied = None;
-        self.write(target, &batch, &position).await?;
+        position.newest = newest.as_ref().map(Witness::of_put).or(position.newest);
+        self.write(target, batch, &position).await?;
         Ok((position, snapshot))
+    }
+
+    /// Compares the target with `snapshot` if there is one, and otherwise with the source at `revision`.
+    pub(super) async fn survey(
+        &mut self,
+        target: &Target,
+        snapshot: Option<&Snapshot>,
+        revision: Revision,
+        expected: Expectation,
+    ) -> Result<Survey> {
+        let route = &self.route;
+        let own = target.own().clone();
+        let preview = match snapshot {
+            Some(snapshot) => MirrorPreview::new(route, own, snapshot, None, self.leased.skips),
+            None => MirrorPreview::new(route, own, &route.from, Some(revision), self.leased.skips),
+        };
+        Survey::of(preview.await?, expected).await
+    }
+
+    /// Fails if the comparison would delete or overwrite a key that may exist nowhere else.
+    fn refuse_damage(&self, survey: &Survey, refusal: Option<&Refusal>, is_source_empty: bool) -> Result<(), Stop> {
+        if survey.all.is_empty() {
+            return Ok(());
+        }
+        if let Some(refusal) = refusal {
+            return Err(refusal.error(&survey.all.describe("keys")).into());
+        }
+        survey.foreign.refuse()?;
+        if let Some(proof) = &survey.loss {
+            return Err(Stop::Loss(proof.clone()));
+        }
+        // The source had keys when the run began. It may have lost its data since.
+        if is_source_empty { Err(Self::source_is_empty(&self.route.prefix).into()) } else { Ok(()) }
     }
 
     /// Reads the source's key names from `snapshot` if there is one, and otherwise at `revision`.

@@ -1,6 +1,6 @@
 //! Decides how a pass over the source begins. This module does no I/O.
 //!
-//! A comparison is not always the safe choice, because it deletes every key of the target that the source lacks.
+//! A comparison is not always the safe choice, because it deletes every copy whose key the source lacks.
 
 use super::MirrorReason;
 use super::position::Position;

@@ -6,12 +6,15 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::batch::Batch;
-use super::position::Position;
+use super::position::{Position, Witness};
 use super::run::{Run, Stop, stop_for_names_error, stop_for_source_error};
 use super::tail::Tail;
 use super::target::Target;
 use super::{MirrorReason, MirrorStage, loss};
-use crate::{Capabilities, Handle, Kvdb, ListOptions, LockGuard, Result, Revision, Snapshot, WatchOptions, WatchStart};
+use crate::{
+    Capabilities, Error, ErrorKind, Handle, Kvdb, ListOptions, LockGuard, Result, Revision, Snapshot, WatchOptions,
+    WatchStart,
+};
 
 /// How often the position is saved while all changes are outside the mirrored directory. This must be shorter than the
 /// time for which stores retain history (minutes), yet long enough that the writes are negligible.
@@ -57,6 +60,7 @@ impl Run {
         let ordered = self.route.from.capabilities().contains(Capabilities::ORDERED_UPDATES);
         let mut tail = Tail::new(watch, ordered, target.room());
         let mut kept = Instant::now();
+        let mut newest = position.newest.clone();
         loop {
             let portion = tokio::select! {
                 biased;
@@ -65,6 +69,13 @@ impl Run {
             };
             if std::mem::take(&mut tail.has_resynced) {
                 self.check_source(self.progress.revision).await?;
+            }
+            // Only a restore makes a watch deliver a write that is older than its position.
+            if portion.oldest_put.is_some_and(|oldest| oldest <= self.progress.revision) {
+                return Err(Stop::Loss(loss::other_history(self.progress.revision)));
+            }
+            if let Some(event) = &portion.newest {
+                newest = Witness::of(event);
             }
             self.progress.read += portion.read;
             let reached = portion.reached.max(self.progress.revision);
@@ -77,10 +88,11 @@ impl Run {
                         break;
                     }
                     position.revision = reached;
+                    position.newest.clone_from(&newest);
                     kept = Instant::now();
                 }
                 // If a transaction is too large for one commit, only its last part changes the position.
-                self.write(target, &part, &position).await?;
+                self.write(target, part, &position).await?;
             }
             self.progress.revision = reached;
             self.report();
@@ -91,14 +103,28 @@ impl Run {
     }
 
     /// Commits a batch with a position, and adds it to the progress.
-    pub(super) async fn write(&mut self, target: &mut Target, batch: &Batch, position: &Position) -> Result<()> {
-        target.commit(batch, position).await?;
+    pub(super) async fn write(
+        &mut self,
+        target: &mut Target,
+        mut batch: Batch,
+        position: &Position,
+    ) -> Result<(), Stop> {
+        target.commit(&mut batch, position).await?;
         let (copied, deleted, bytes) = batch.counts();
         self.progress.copied += copied;
         self.progress.deleted += deleted;
         self.progress.bytes += bytes;
         self.report();
-        Ok(())
+        if target.tidy().await? {
+            return Ok(());
+        }
+        if self.settings.delete {
+            return Err(Stop::Compare(MirrorReason::TargetChanged));
+        }
+        let message = "others have written too many keys among the copies for the mirror to keep them apart; give the \
+                       mirror its own directory, or check their keys with `preview()` and remove them with `compare()` \
+                       and `delete()`";
+        Err(Error::new(ErrorKind::NotEmpty, message).into())
     }
 }
 

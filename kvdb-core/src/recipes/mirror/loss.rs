@@ -4,12 +4,68 @@
 //! include mass deletions, a gap in the history, a new epoch, and a list with a lower revision on a store without
 //! history.
 
+use std::collections::HashSet;
+
 use super::follow::present;
-use super::position::detail;
+use super::position::{Position, Witness, detail};
+use super::replay::Replay;
 use super::route::Route;
 use crate::backend::details;
 use crate::portworx::DetailedError;
-use crate::{Error, ErrorKind, Kvdb as _, Result, Revision};
+use crate::{Error, ErrorKind, Event, Kvdb as _, KvdbExt as _, Result, Revision};
+
+/// Whether the source still has the history that the mirror has copied.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Lineage {
+    Same,
+    /// It has not, and this is the proof.
+    Lost(String),
+    Unknown,
+}
+
+/// Checks the source against a position. A restored source may have passed the position's revision again, but it has not
+/// repeated the newest change.
+pub(super) async fn examine(route: &Route, position: &Position) -> Result<Lineage> {
+    if let Some(proof) = since(route, position.revision).await? {
+        return Ok(Lineage::Lost(proof));
+    }
+    let Some(newest) = &position.newest else { return Ok(Lineage::Unknown) };
+    let is_same = match is_in_history(route, position, newest).await? {
+        Some(is_same) => is_same,
+        None => match route.from.get(&newest.key).await? {
+            Some(pair) if pair.modified_index <= position.revision => Witness::of_put(&pair) == *newest,
+            // The key may have changed since the position.
+            _ => return Ok(Lineage::Unknown),
+        },
+    };
+    Ok(if is_same { Lineage::Same } else { Lineage::Lost(other_history(position.revision)) })
+}
+
+/// Returns whether the source's history has the change `newest`, and no later one that the position claims to cover.
+/// Returns `None` if that history is gone.
+async fn is_in_history(route: &Route, position: &Position, newest: &Witness) -> Result<Option<bool>> {
+    let after = Revision::new(newest.revision.get().saturating_sub(1));
+    let last = if position.copied.is_none() { position.revision } else { newest.revision };
+    let mut is_found = false;
+    // A comparison does not see the keys that were deleted before it, so only the remaining ones count.
+    let mut newer = HashSet::new();
+    let note = |event: Event| {
+        let Some(pair) = event.pair() else { return };
+        if pair.modified_index == newest.revision {
+            is_found |= pair.key == newest.key && Witness::of(&event).as_ref() == Some(newest);
+        } else if matches!(event, Event::Put(_)) {
+            newer.insert(pair.key.clone());
+        } else {
+            newer.remove(&pair.key);
+        }
+    };
+    let is_complete = Replay { kv: &route.from, directory: &route.prefix, after, last }.run(note).await?;
+    Ok(is_complete.then_some(is_found && newer.is_empty()))
+}
+
+pub(super) fn other_history(copied: Revision) -> String {
+    format!("the source was restored or replaced: its writes up to revision {copied} are not those that were copied")
+}
 
 /// Returns a proof if the source has lost data since it was at revision `copied`.
 pub(super) async fn since(route: &Route, copied: Revision) -> Result<Option<String>> {

@@ -13,6 +13,9 @@
 //!   position's last write, so two mirrors never interleave their writes, and a mirror that lost the lock while
 //!   suspended writes nothing.
 //!
+//! Unless the mirror may delete, each write is also conditional on its key being absent or a copy ([`ownership`]), and a
+//! [`survey`] precedes each comparison. [`loss`] recognizes a source that was restored.
+//!
 //! Timing: the lock's TTL is 5 s, or the nearest TTL that the target grants. After a crash, the next mirror waits that
 //! long. A change reaches the target one commit after the source's watch delivers it. If there are no changes to copy,
 //! the position is written at most every 10 s. If a store is unreachable, the mirror retries until it has made no
@@ -28,11 +31,15 @@ mod follow;
 mod leased;
 mod loss;
 mod names;
+mod ownership;
 mod position;
 mod preview;
 mod progress;
+mod replay;
+mod revisions;
 mod route;
 mod run;
+mod survey;
 mod tail;
 mod target;
 mod two_way;
@@ -47,16 +54,16 @@ use crate::{Handle, Result};
 /// Copies a directory from one store (the source) to another (the target), and keeps the copy up to date.
 ///
 /// A mirror is a replica, not a backup, so stop it before you restore its source. If the mirror can prove that the
-/// source has lost data, it does not delete or overwrite anything unless you set [`Mirror::delete`], but many restores
-/// are undetectable. Two-way mirroring is unsupported.
+/// source has lost data, it does not delete or overwrite anything unless you set [`Mirror::delete`], but some restores
+/// look like ordinary deletions. Two-way mirroring is unsupported.
 ///
 /// The mirror first compares all keys at a single source revision, and then follows the source's changes. It saves its
 /// position in the target, so a later run resumes from there if the source still has that history (which requires
 /// `REVISION_READS` and `WATCH_RESUME`). Otherwise, it compares all keys again and writes the differences.
 ///
-/// Between comparisons, the mirror does not notice changes that other writers make in the target directory. Use
-/// [`Mirror::compare`] to force a comparison. Unless you set [`Mirror::delete`], the mirror refuses to start a
-/// comparison that would delete or overwrite keys that others have written since it last copied a key.
+/// Unless you set [`Mirror::delete`], the mirror never deletes or overwrites another writer's key
+/// ([contract 13.40](crate::contract#13.40)). It fails if the source has a different value for such a key, and otherwise
+/// leaves the key alone.
 ///
 /// Keys keep their names, relative to each store's domain. Leased keys are copied as permanent keys, and are deleted
 /// when the source deletes them. Keys in `_kvdb` are not mirrored. Each source transaction is applied to the target in
@@ -129,8 +136,11 @@ impl Mirror {
         self
     }
 
-    /// Stops the mirror once the target has reached the state that the source had when the last pass began. By
+    /// Stops the mirror once the target has every key and value that the source had when the last pass began. By
     /// default, the mirror follows the source forever.
+    ///
+    /// If the target lacks the history since the last run, as Consul and ZooKeeper always do, the run reads both
+    /// directories to check that no copy is missing.
     pub fn once(mut self) -> Self {
         self.settings.once = true;
         self
@@ -138,9 +148,9 @@ impl Mirror {
 
     /// Compares all keys instead of resuming from the saved position.
     ///
-    /// Use this after others have written to the target, or after the source has been restored from a backup. Without
-    /// [`Mirror::delete`], the run fails with `NotEmpty` if it would change protected keys. It can still delete other
-    /// keys, so check [`Mirror::preview`] first.
+    /// Use this to make the target equal to the source. Without [`Mirror::delete`], the run fails with `NotEmpty` if it
+    /// would have to delete or overwrite another writer's key. It does delete the copies of keys that the source lacks, so
+    /// check [`Mirror::preview`] first.
     pub fn compare(mut self) -> Self {
         self.settings.compare = true;
         self
@@ -149,15 +159,10 @@ impl Mirror {
     /// Allows the mirror to delete and overwrite keys that others wrote to the target, or that the source has provably
     /// lost.
     ///
-    /// Without this option, a comparison that would delete or overwrite such keys fails with `NotEmpty` before changing
-    /// any key. On the first run, this protects every key in the target. On later runs, a key counts as another
-    /// writer's only if it was written after this mirror last copied a key or began a comparison. Without this option,
-    /// a run also fails if the source is empty but the target is not. This guards against mirroring the wrong source.
-    ///
-    /// Only a comparison checks for other writers' keys. While the mirror is following the source, each change
-    /// overwrites whatever others have written to that key in the target. A run that resumes from its saved position
-    /// does not notice their keys either, and once it has copied another key, a later comparison deletes them even
-    /// without this option.
+    /// Without this option, the mirror changes only its copies: the keys that it has written, or that a comparison has found
+    /// equal to the source's. It fails with `NotEmpty` instead of overwriting any other key. The first run, and a run with
+    /// [`Mirror::compare`], also fail if the target has such a key and the source doesn't. So does a run whose source is
+    /// empty while the target has keys to lose. This guards against mirroring the wrong source.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -247,6 +252,7 @@ impl Mirror {
     /// - `LockTimeout`: Another mirror still holds the lock after the time set by [`Mirror::wait`].
     /// - `NotEmpty`: The run would delete or overwrite protected keys (see [`Mirror::delete`]). If the target's
     ///   `trim_slashes` option has changed, all its keys are protected unless you set `compare` or `delete`.
+    ///   The mirror also gives up once other writers have several thousand keys whose writes alternate with its own.
     ///   If another error keeps the mirror from recording that the source has lost data, the message includes it.
     /// - `TooLarge`: A key or its value exceeds the target's limits. The error names the key.
     ///

@@ -2,9 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::revisions::Revisions;
 use crate::backend::details;
-use crate::types::Compat;
-use crate::{Bytes, Info, Result, Revision};
+use crate::types::{Compat, stable_hash};
+use crate::{Bytes, Event, Info, KvPair, Result, Revision};
 
 /// The newest format that this version reads, and the one that it writes.
 const FORM: u32 = 1;
@@ -12,9 +13,9 @@ const FORM: u32 = 1;
 /// How much of the source is in the target.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Position {
-    form: u32,
+    pub(super) form: u32,
     /// The identity of the source.
-    source: String,
+    pub(super) source: String,
     /// During a copy, the revision that is copied. Later, the revision up to which all changes are in the target.
     pub(super) revision: Revision,
     /// The last copied key. `None` after the copy is complete.
@@ -22,8 +23,8 @@ pub(super) struct Position {
     /// What the mirror copies. A stored position may lack this field and the following ones.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) selection: Option<Selection>,
-    /// The target's revision when the mirror last copied a key or began a comparison. Newer keys belong to other
-    /// writers. `None` stands for the revision at which this position was written.
+    /// In a position without `own`, the target's revision up to which its keys are copies. `None` stands for the revision
+    /// at which the position was written.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) committed: Option<Revision>,
     /// The target's `trim_slashes` option.
@@ -33,6 +34,52 @@ pub(super) struct Position {
     /// disappears once the source's revisions catch up. A comparison from the first key clears it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) loss: Option<String>,
+    /// The target's revisions at which its copies were written, apart from the revision of this position.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) own: Option<Revisions>,
+    /// The target's revision up to which no other writer is known to have changed a copy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) intact: Option<Revision>,
+    /// A copy that is written after this position, because the two don't fit in one commit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) announced: Option<Announced>,
+    /// The source's newest change up to `revision`. During a copy, it is the newest among the keys up to `copied`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) newest: Option<Witness>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Announced {
+    pub(super) key: String,
+    /// The value's [`fingerprint`].
+    pub(super) value: u32,
+}
+
+/// A change in the source, by which the mirror recognizes that source's history.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Witness {
+    pub(super) key: String,
+    pub(super) revision: Revision,
+    /// The value's [`fingerprint`], or `None` for a deletion.
+    pub(super) value: Option<u32>,
+}
+
+impl Witness {
+    pub(super) fn of_put(pair: &KvPair) -> Self {
+        Self { key: pair.key.clone(), revision: pair.modified_index, value: Some(fingerprint(&pair.value)) }
+    }
+
+    pub(super) fn of(event: &Event) -> Option<Self> {
+        match event {
+            Event::Put(pair) => Some(Self::of_put(pair)),
+            _ => event.pair().map(|pair| Self { key: pair.key.clone(), revision: pair.modified_index, value: None }),
+        }
+    }
+}
+
+/// Returns a hash that is the same in every release, and that any JSON parser reads exactly.
+pub(super) fn fingerprint(value: &[u8]) -> u32 {
+    u32::try_from(stable_hash(value) % (1 << 32)).unwrap_or_default()
 }
 
 /// Everything that selects the keys of a source, apart from its identity.
@@ -60,12 +107,6 @@ impl Selection {
 }
 
 impl Position {
-    /// Returns the revision up to which the target's keys are the mirror's own, if this position was written at `written`.
-    /// `committed` is only higher than that if the position was copied from another server.
-    pub(super) fn own(&self, written: Revision) -> Revision {
-        self.committed.map_or(written, |committed| committed.min(written))
-    }
-
     /// Returns the position before the first key of a copy.
     pub(super) fn begin(source: &str, selection: Selection, revision: Revision) -> Self {
         Self {
@@ -77,6 +118,10 @@ impl Position {
             committed: None,
             trim_slashes: None,
             loss: None,
+            own: None,
+            intact: None,
+            announced: None,
+            newest: None,
         }
     }
 

@@ -68,6 +68,8 @@ pub enum MirrorReason {
     NameClash,
     /// The target's `trim_slashes` option has changed since the last run.
     TrimmingChanged,
+    /// Other writers have changed or deleted copies in the target, or the target cannot show that they haven't.
+    TargetChanged,
 }
 
 impl MirrorReason {
@@ -98,6 +100,7 @@ impl MirrorReason {
             Self::Emptied => "the target has lost its keys; copying again",
             Self::Asked => "comparing all keys, as requested",
             Self::TrimmingChanged => "the target's `trim_slashes` has changed; comparing all keys",
+            Self::TargetChanged => "others may have changed the target; comparing all keys",
             Self::NameClash => "a trimmed name may belong to another key; comparing all keys",
         }
     }

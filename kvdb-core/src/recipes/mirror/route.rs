@@ -1,6 +1,8 @@
 //! What a mirror copies, from which store to which.
 
+use super::ownership::Ownership;
 use super::position::{Position, Selection, identity};
+use super::target::RECIPE;
 use crate::recipes::sorted::stored_directory;
 use crate::types::Slashes;
 use crate::{Capabilities, Handle, Kvdb as _, KvdbExt as _, Result, Revision};
@@ -13,6 +15,12 @@ pub(super) struct Route {
     pub(super) prefix: String,
     /// The identity of the source's server or file, and its domain.
     source: String,
+}
+
+/// A position that the target holds for this route.
+pub(super) struct StoredPosition {
+    pub(super) position: Position,
+    pub(super) ownership: Ownership,
 }
 
 impl Route {
@@ -60,10 +68,21 @@ impl Route {
     pub(super) fn upgrade(&self, stored: &Position) -> Position {
         let mut position = self.begin(stored.revision);
         position.copied.clone_from(&stored.copied);
+        position.newest.clone_from(&stored.newest);
         position
     }
 
-    /// Reads a stored position. Returns `None` if it belongs to another source.
+    /// Reads the position from the target, without the lock.
+    pub(super) async fn stored(&self) -> Result<Option<StoredPosition>> {
+        let target = self.to.engine();
+        let Some((kept, written)) = target.peek(&target.note_key(RECIPE, &self.prefix)?).await? else {
+            return Ok(None);
+        };
+        let Some(position) = self.position(&kept) else { return Ok(None) };
+        Ok(Some(StoredPosition { ownership: Ownership::read(self, &position, written).await?, position }))
+    }
+
+    /// Parses a stored position. Returns `None` if it belongs to another source.
     pub(super) fn position(&self, kept: &[u8]) -> Option<Position> {
         Position::read(kept, &self.source).filter(|position| match &position.selection {
             Some(selection) => *selection == self.selection(),

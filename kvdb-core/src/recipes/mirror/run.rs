@@ -8,9 +8,12 @@ use super::batch::Batch;
 use super::copy::Comparison;
 use super::decision::{Decision, Facts, Refusal, Stored, decide};
 use super::leased::Leased;
+use super::loss::Lineage;
+use super::ownership::Copies;
 use super::position::Position;
-use super::route::Route;
-use super::target::{RECIPE, Target};
+use super::route::{Route, StoredPosition};
+use super::survey::Expectation;
+use super::target::Target;
 use super::{Mirror, MirrorProgress, MirrorReason, MirrorStage, OnProgress, Settings, loss, two_way};
 use crate::engine::for_recipes::Deadline;
 use crate::{Error, ErrorKind, Kvdb, LockGuard, LockLayout, LockOptions, Result, Retry, Revision};
@@ -33,6 +36,8 @@ pub(super) struct Run {
     pub(super) pending_comparison: Option<MirrorReason>,
     /// A proof that the source has lost data, kept here until it has been saved in the position.
     unrecorded_loss: Option<String>,
+    /// Whether the last check has confirmed that the source has the history that was copied.
+    is_source_confirmed: bool,
     has_warned_of_two_way: bool,
     /// Whether this run began a copy at the first key, in which case the copy is no older than the run.
     pub(super) is_whole: bool,
@@ -51,6 +56,7 @@ impl Run {
             on_progress,
             is_checked: false,
             unrecorded_loss: None,
+            is_source_confirmed: false,
             has_warned_of_two_way: false,
             is_whole: false,
             following: None,
@@ -117,19 +123,18 @@ impl Run {
         Ok(())
     }
 
-    /// Fails if the source is empty but the target is not. If there is new proof of data loss, this check succeeds, so
+    /// Fails if the source is empty but the target has keys to lose. If there is new proof of data loss, this check succeeds, so
     /// that the pass can record the loss before it fails.
     async fn refuse_empty_source(&mut self) -> Result<()> {
         if !self.route.is_source_empty().await? || self.route.is_target_empty().await? {
             return Ok(());
         }
-        let target = self.route.to.engine();
-        let stored = target.peek(&target.note_key(RECIPE, &self.route.prefix)?).await?;
-        match stored.and_then(|(stored, _)| self.route.position(&stored)) {
-            Some(Position { loss: Some(proof), .. }) => {
+        match self.route.stored().await? {
+            Some(stored) if !stored.ownership.has_copies(&self.route).await? => Ok(()),
+            Some(StoredPosition { position: Position { loss: Some(proof), .. }, .. }) => {
                 Err(Refusal::Loss(proof).error("the target would lose all of its keys"))
             }
-            Some(position) if self.find_loss(&position).await?.is_some() => Ok(()),
+            Some(stored) if self.find_loss(&stored.position).await?.is_some() => Ok(()),
             _ => Err(Self::source_is_empty(&self.route.prefix)),
         }
     }
@@ -171,7 +176,7 @@ impl Run {
     }
 
     async fn mirror_while_locked(&mut self, lock: &LockGuard) -> Result<()> {
-        let mut target = Target::new(&self.route, lock.fence())?;
+        let mut target = Target::new(&self.route, &self.settings, lock.fence())?;
         if self.route.from.engine().overlaps(self.route.to.engine(), &self.route.directory())?
             && target.is_same_store(&self.route.from).await?
         {
@@ -190,17 +195,30 @@ impl Run {
 
     /// Makes one pass, which either resumes from the stored position or starts at the first key.
     async fn pass(&mut self, target: &mut Target, lock: &LockGuard) -> Result<(), Stop> {
-        let position = target.read_position(&self.route).await?;
+        let position = target.read_position().await?;
         let facts = self.gather_facts(target.has_position(), position.as_ref()).await?;
         if let Some(stored) = position.as_ref().filter(|stored| stored.loss != facts.loss) {
             let mut marked = stored.clone();
             marked.loss.clone_from(&facts.loss);
-            target.commit(&Batch::default(), &marked).await?;
+            target.commit(&mut Batch::default(), &marked).await?;
         }
         self.unrecorded_loss = None;
         let intact_at = position.as_ref().filter(|_| facts.loss.is_none()).map(|position| position.revision);
-        let comparison = |reason| Comparison { reason, intact_at, begun: None, refusal: None };
-        let (position, snapshot) = match decide(facts) {
+        let copies = if position.is_some() { target.review().await? } else { Copies::Unknown };
+        let complete = position.as_ref().filter(|position| position.copied.is_none() && position.newest.is_some());
+        let expected = Expectation {
+            is_exact: position.is_none() || self.pending_comparison == Some(MirrorReason::Asked),
+            copied: complete.filter(|it| it.trim_slashes == Some(facts.target_trims)).map(|it| it.revision),
+            suspects_source: !self.is_source_confirmed && copies != Copies::Changed,
+        };
+        let comparison = |reason| Comparison { reason, intact_at, begun: None, refusal: None, expected };
+        let mut decision = decide(facts);
+        if let Decision::Resume(stored) = decision
+            && !self.may_resume(target, stored, copies).await?
+        {
+            decision = Decision::Compare(MirrorReason::TargetChanged);
+        }
+        let (position, snapshot) = match decision {
             Decision::Refuse(refusal) => {
                 self.copy(target, Comparison { refusal: Some(&refusal), ..comparison(refusal.reason()) }).await?
             }
@@ -211,20 +229,35 @@ impl Run {
             }
             Decision::Resume(stored) => {
                 if stored.is_from_older_release() {
-                    target.commit(&Batch::default(), &self.route.upgrade(stored)).await?;
+                    target.commit(&mut Batch::default(), &self.route.upgrade(stored)).await?;
                 }
                 (self.route.upgrade(stored), None)
             }
         };
         if !self.has_warned_of_two_way && two_way::is_suspected(&self.route).await.unwrap_or(false) {
             self.has_warned_of_two_way = true;
-            tracing::warn!(
-                target: "kvdb::notice",
-                "another mirror seems to copy the target back to the source; two-way mirroring is unsupported, because \
-                 writes circulate forever and overwrite newer ones. Stop one of the mirrors"
-            );
+            tracing::warn!(target: "kvdb::notice", "{}", two_way::ADVICE);
         }
         self.follow(target, position, snapshot, lock).await
+    }
+
+    /// Returns whether the target still has the copies that the position accounts for. If its history doesn't tell, only a
+    /// run that is going to report success reads both stores to find out.
+    async fn may_resume(&mut self, target: &mut Target, stored: &Position, copies: Copies) -> Result<bool, Stop> {
+        match copies {
+            Copies::Intact => Ok(true),
+            Copies::Changed => Ok(false),
+            Copies::Unknown if !self.settings.once => Ok(true),
+            Copies::Unknown if stored.copied.is_some() => Ok(false),
+            Copies::Unknown => {
+                let survey = self.survey(target, None, stored.revision, Expectation::default()).await;
+                let survey = survey.map_err(stop_for_names_error)?;
+                if !survey.is_incomplete {
+                    target.adopt(&survey.foreign_revisions);
+                }
+                Ok(!survey.is_incomplete)
+            }
+        }
     }
 
     async fn gather_facts<'a>(&mut self, is_stored: bool, position: Option<&'a Position>) -> Result<Facts<'a>> {
@@ -247,7 +280,11 @@ impl Run {
     /// Looks for proof of data loss in the position, then in this run's state, and finally by querying the source.
     async fn find_loss(&mut self, position: &Position) -> Result<Option<String>> {
         if position.loss.is_none() && self.unrecorded_loss.is_none() {
-            self.unrecorded_loss = loss::since(&self.route, position.revision).await?;
+            let lineage = loss::examine(&self.route, position).await?;
+            self.is_source_confirmed = lineage == Lineage::Same;
+            if let Lineage::Lost(proof) = lineage {
+                self.unrecorded_loss = Some(proof);
+            }
         }
         Ok(position.loss.clone().or_else(|| self.unrecorded_loss.clone()))
     }

@@ -17,6 +17,10 @@ pub(super) struct Portion {
     pub(super) reached: Revision,
     /// The number of change events that were read into the portion.
     pub(super) read: u64,
+    /// The last of those events.
+    pub(super) newest: Option<Event>,
+    /// The lowest revision among their puts.
+    pub(super) oldest_put: Option<Revision>,
 }
 
 impl Portion {
@@ -94,7 +98,9 @@ impl Tail {
             }
             self.part.read += 1;
             let is_admitted = leased.admit(pair, value.is_some());
+            self.part.oldest_put = earlier(self.part.oldest_put, value.is_some().then_some(pair.modified_index));
             self.part.batch.set(pair.key.clone(), value.filter(|_| is_admitted), &self.room);
+            self.part.newest = Some(event);
         }
     }
 
@@ -120,11 +126,17 @@ impl Tail {
             Ok(()) => {
                 self.whole.reached = self.whole.reached.max(part.reached);
                 self.whole.read += part.read;
+                self.whole.oldest_put = earlier(self.whole.oldest_put, part.oldest_put);
+                self.whole.newest = part.newest.or(self.whole.newest.take());
                 None
             }
             Err(batch) => Some(std::mem::replace(&mut self.whole, Portion { batch, ..part })),
         }
     }
+}
+
+fn earlier(one: Option<Revision>, other: Option<Revision>) -> Option<Revision> {
+    one.into_iter().chain(other).min()
 }
 
 #[cfg(test)]
@@ -152,7 +164,7 @@ mod tests {
             ttl_slack: std::time::Duration::ZERO,
         };
         let key = crate::Key::from("k");
-        Room::new(&limits, "", [&key, &key], &key, 0)
+        Room::new(&limits, "", [&key, &key], &key)
     }
 
     /// Returns the number of keys and the revision of each portion, until no more events come.

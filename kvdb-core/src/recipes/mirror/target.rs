@@ -1,21 +1,32 @@
-//! The target store. Changes and the position are written in one commit, with conditions so that only one mirror writes.
+//! The target store. Changes and the position are written in one commit, with conditions so that only one mirror writes,
+//! and only over its own copies.
+
+use std::collections::{BTreeSet, HashMap};
 
 use super::batch::{Batch, Room};
 use super::decision::COMPARE_ADVICE;
-use super::position::Position;
+use super::ownership::{Copies, Ownership};
+use super::position::{Announced, Position, fingerprint};
+use super::revisions::Revisions;
 use super::route::Route;
+use super::survey::Damage;
+use super::{MirrorAction, Settings, two_way};
 use crate::engine::for_recipes::directory;
 use crate::types::Note;
 use crate::{
-    Bytes, CallOptions, Compare, Error, ErrorKind, Fence, GetOptions, Handle, KvPair, Kvdb, Precondition, PutOptions,
-    Result, Revision, Txn, TxnOp,
+    CallOptions, Compare, DeleteOptions, Error, ErrorKind, Fence, GetOptions, Handle, Info, Kvdb, KvdbExt as _,
+    Precondition, PutOptions, Result, Revision, Txn, TxnOp, txn,
 };
+
+/// The most keys whose revisions are remembered. Forgetting one costs at most two requests.
+const MOST_EXPECTED: usize = 1 << 15;
 
 /// The name of this recipe in the lock and in the key of the position.
 pub(super) const RECIPE: &str = "mirror";
 
 pub(super) struct Target {
-    to: Handle,
+    route: Route,
+    info: Info,
     /// The fence of this mirror's lock.
     lock: Fence,
     /// The position's key and the revision of its last write, which is zero if the key does not exist.
@@ -23,16 +34,32 @@ pub(super) struct Target {
     /// The position as of that write. It is only meaningful once the target has a position of this source.
     position: Position,
     room: Room,
+    ownership: Ownership,
+    /// Whether each write is conditional on its key being a copy, or absent.
+    spares_others: bool,
+    skips_leased: bool,
+    /// The revisions of recently read or written copies, by their names in the target. An absent key has zero.
+    expected: HashMap<String, Revision>,
 }
 
 impl Target {
-    pub(super) fn new(route: &Route, lock: Fence) -> Result<Self> {
+    pub(super) fn new(route: &Route, settings: &Settings, lock: Fence) -> Result<Self> {
         let Route { to, prefix, .. } = route;
-        let position = route.begin(Revision::ZERO);
+        let info = to.info();
         let key = to.engine().note_key(RECIPE, prefix)?;
-        let room = Room::new(&to.limits(), &to.info().domain, [&lock.key, &key], &key, position.write()?.len());
-        let kept = Fence::new(key, Revision::ZERO, Revision::ZERO);
-        Ok(Self { to: to.clone(), lock, kept, position, room })
+        let room = Room::new(&to.limits(), &info.domain, [&lock.key, &key], &key);
+        Ok(Self {
+            route: route.clone(),
+            info,
+            lock,
+            kept: Fence::new(key, Revision::ZERO, Revision::ZERO),
+            position: route.begin(Revision::ZERO),
+            room: if settings.delete { room } else { room.with_conditions() },
+            ownership: Ownership::default(),
+            spares_others: !settings.delete,
+            skips_leased: settings.skip_leased,
+            expected: HashMap::new(),
+        })
     }
 
     /// Returns the name of the lock. Each mirrored directory has its own.
@@ -44,18 +71,26 @@ impl Target {
         &self.room
     }
 
-    /// Returns whether the mirror may have written `copy` without its position, because they don't fit in one commit.
-    pub(super) fn may_lack_position(&self, copy: &KvPair) -> bool {
-        copy.modified_index > self.position.own(self.kept.written)
-            && !Batch::of(copy.key.clone(), Some(copy.value.clone()), &self.room).fits(&self.room)
+    pub(super) const fn own(&self) -> &Revisions {
+        self.ownership.own()
+    }
+
+    /// Returns the newest revision of the target that this mirror has written or read.
+    fn revision(&self) -> Revision {
+        self.lock.written.max(self.kept.written)
     }
 
     /// Reads the stored position. Returns `None` if there is none, or if it belongs to another source.
-    pub(super) async fn read_position(&mut self, route: &Route) -> Result<Option<Position>> {
-        let found = self.to.engine().peek(&self.kept.key).await?;
+    pub(super) async fn read_position(&mut self) -> Result<Option<Position>> {
+        let found = self.route.to.engine().peek(&self.kept.key).await?;
         self.kept.written = found.as_ref().map_or(Revision::ZERO, |(_, token)| *token);
-        let position = found.and_then(|(value, _)| route.position(&value));
-        self.position = position.clone().unwrap_or_else(|| route.begin(Revision::ZERO));
+        let position = found.and_then(|(value, _)| self.route.position(&value));
+        self.ownership = match &position {
+            Some(position) => Ownership::read(&self.route, position, self.kept.written).await?,
+            None => Ownership::default(),
+        };
+        self.position = position.clone().unwrap_or_else(|| self.route.begin(Revision::ZERO));
+        self.room.position = self.position.write()?.len();
         Ok(position)
     }
 
@@ -64,48 +99,103 @@ impl Target {
         self.kept.written > Revision::ZERO
     }
 
-    /// Saves the position at the start of a comparison. The comparison is about to visit every key of the target, so they
-    /// all count as the mirror's own from now on.
-    pub(super) async fn begin(&mut self, position: &Position) -> Result<()> {
-        self.write(Vec::new(), position.clone()).await
+    /// Finds out whether others have changed a copy.
+    pub(super) async fn review(&mut self) -> Result<Copies> {
+        self.ownership.review(&self.route, self.revision(), self.skips_leased).await
+    }
+
+    /// See [`Ownership::tidy`].
+    pub(super) async fn tidy(&mut self) -> Result<bool> {
+        self.ownership.tidy(&self.route, self.revision(), self.skips_leased).await
+    }
+
+    /// Counts the keys that the target had before a survey as copies, except those written at a revision in `foreign`.
+    pub(super) fn adopt(&mut self, foreign: &BTreeSet<Revision>) {
+        self.ownership.adopt(self.revision(), foreign);
+    }
+
+    /// Notes the revision at which a key was listed, or zero if it is absent. Returns whether the mirror may change the key.
+    pub(super) fn expect(&mut self, key: &str, revision: Revision) -> bool {
+        let may_change = !self.spares_others || revision == Revision::ZERO || self.own().contains(revision);
+        if may_change {
+            self.expected.insert(self.info.stored_name(key).into_owned(), revision);
+        }
+        may_change
+    }
+
+    fn expected(&self, key: &str) -> Option<Revision> {
+        self.expected.get(&*self.info.stored_name(key)).copied()
     }
 
     /// Writes the changes and their position atomically. If they are too large for one commit, the changes are written
-    /// first and the position last. That is safe because the changes are idempotent.
+    /// first and the position last. That is safe because the changes are idempotent. Removes from `batch` the changes
+    /// that it has skipped to spare another writer's key.
     ///
     /// # Errors
-    /// Returns `LockLost` if this mirror no longer holds the lock. Returns `Contention` if the stored position has
-    /// changed, perhaps through one of this mirror's writes that appeared to fail. The caller must then reread it and
-    /// continue from there.
-    pub(super) async fn commit(&mut self, batch: &Batch, position: &Position) -> Result<()> {
+    /// Returns `LockLost` if this mirror no longer holds the lock, and `NotEmpty` if a change would overwrite another
+    /// writer's value. Returns `Contention` if the stored position has changed, perhaps through one of this mirror's writes
+    /// that appeared to fail. The caller must then reread it and continue from there.
+    pub(super) async fn commit(&mut self, batch: &mut Batch, position: &Position) -> Result<()> {
         let mut ops = batch.ops();
-        // A commit that copies no key must not adopt the keys that others have written since the last copy.
-        let copies = ops.iter().any(|op| matches!(op, TxnOp::Put { .. }));
-        let committed = (!copies).then(|| self.position.own(self.kept.written));
-        if !batch.fits(&self.room)
-            && let Some((key, value)) = batch.only()
-        {
-            self.alone(key, value)
-                .await
-                .map_err(|error| if is_rejection(&error) { rejected(error, key) } else { error })?;
-            ops.clear();
-        }
         let mut size = ops.len();
+        let mut has_reread = false;
         loop {
-            let is_last = size >= ops.len();
-            let mut value = if is_last { position.clone() } else { self.position.clone() };
-            value.committed = committed;
-            match self.write(ops.iter().take(size).cloned().collect(), value).await {
-                // A store may also limit the bytes of the values that one commit replaces.
-                Err(error) if size > 1 && matches!(error.kind(), ErrorKind::TooLarge { .. }) => size /= 2,
-                Ok(()) if !is_last => drop(ops.drain(..size)),
-                Err(error) if is_rejection(&error) => {
-                    ops.truncate(size);
-                    return Err(self.name_rejected_key(error, &ops).await);
+            let part: Vec<TxnOp> = ops.iter().take(size).cloned().collect();
+            let is_last = part.len() == ops.len();
+            let value = if is_last { position } else { &self.position };
+            let value = Position { announced: None, ..value.clone() };
+            match (self.write(&part, value).await, part.as_slice()) {
+                (Ok(true), _) if is_last => break,
+                (Ok(true), _) => drop(ops.drain(..part.len())),
+                (Ok(false), _) if has_reread => return Err(contention()),
+                (Ok(false), _) => {
+                    let skipped = self.reread(&part).await?;
+                    ops.retain(|op| !skipped.contains(op.key()));
+                    skipped.iter().for_each(|key| batch.skip(key));
+                    has_reread = true;
+                    continue;
                 }
-                result => return result,
+                (Err(error), [op]) if is_too_large(&error) => {
+                    let named = |error| if is_rejection(&error) { rejected(error, op.key()) } else { error };
+                    if !self.write_alone(op).await.map_err(named)? {
+                        batch.skip(op.key());
+                    }
+                    ops.remove(0);
+                }
+                // A store may also limit the bytes of the values that one commit replaces.
+                (Err(error), [_, _, ..]) if is_too_large(&error) => size = part.len() / 2,
+                (Err(error), _) if is_rejection(&error) => return Err(self.name_rejected_key(error, &part).await),
+                (Err(error), _) => return Err(error),
+            }
+            has_reread = false;
+        }
+        if self.expected.len() > MOST_EXPECTED {
+            self.expected.clear();
+        }
+        Ok(())
+    }
+
+    /// Reads the keys that `ops` would change. Returns those to skip: another writer's key stays if the source has deleted
+    /// it, and needs no write if it has the source's value.
+    async fn reread(&mut self, ops: &[TxnOp]) -> Result<BTreeSet<String>> {
+        let mut skipped = BTreeSet::new();
+        let mut damage = Damage::default();
+        for (op, found) in ops.iter().zip(self.route.to.get_many(ops.iter().map(TxnOp::key)).await?) {
+            if self.expect(op.key(), found.as_ref().map_or(Revision::ZERO, |pair| pair.modified_index)) {
+                continue;
+            }
+            skipped.insert(op.key().to_owned());
+            if let (TxnOp::Put { key, value, .. }, Some(theirs)) = (op, found)
+                && (theirs.value != *value || theirs.lease.is_some())
+            {
+                damage.add(key, MirrorAction::Overwrite);
             }
         }
+        if !skipped.is_empty() {
+            two_way::refuse(&self.route).await?;
+        }
+        damage.refuse()?;
+        Ok(skipped)
     }
 
     /// Adds the offending key to `error`. A backend rejects a transaction as a whole, so this reads each key to find
@@ -118,7 +208,7 @@ impl Target {
             if ops.len() == 1 {
                 return rejected(error, key);
             }
-            match self.to.get_opts(key, GetOptions::default()).await {
+            match self.route.to.get_opts(key, GetOptions::default()).await {
                 Ok(_) => {}
                 Err(error) if is_rejection(&error) => return rejected(error, key),
                 Err(_) => break,
@@ -128,44 +218,73 @@ impl Target {
     }
 
     /// Commits `ops` and rewrites the position, even if it is unchanged, so that a delayed earlier write fails its
-    /// condition.
-    async fn write(&mut self, ops: Vec<TxnOp>, position: Position) -> Result<()> {
-        let txn = Txn {
-            when: vec![Compare::Held(self.lock.clone()), Compare::Held(self.kept.clone())],
-            then: ops,
-            note: Some(Note { key: self.kept.key.clone(), value: position.write()? }),
-            ..Txn::default()
-        };
-        let reply = self.to.txn_opts(txn, CallOptions::default()).await?;
+    /// condition. Returns `false`, and writes nothing, if one of the keys is not as expected.
+    async fn write(&mut self, ops: &[TxnOp], mut position: Position) -> Result<bool> {
+        self.ownership.write(&mut position);
+        let value = position.write()?;
+        self.room.position = value.len();
+        let mut when = vec![Compare::Held(self.lock.clone()), Compare::Held(self.kept.clone())];
+        let guarded = if self.spares_others { ops } else { &[] };
+        when.extend(guarded.iter().map(|op| self.is_copy(op.key())));
+        let note = Some(Note { key: self.kept.key.clone(), value });
+        let txn = Txn { when, then: ops.to_vec(), note, ..Txn::default() };
+        let reply = self.route.to.txn_opts(txn, CallOptions::default()).await?;
         if reply.succeeded {
             self.kept.written = reply.revision;
             self.position = position;
-            return Ok(());
+            self.note_commit(guarded, reply.revision);
+            return Ok(true);
         }
         self.still_ours().await?;
-        Err(Error::new(ErrorKind::Contention, "the position of the mirror was changed; it continues from the new one"))
+        let kept = self.route.to.engine().peek(&self.kept.key).await?;
+        let is_unchanged = kept.map_or(Revision::ZERO, |(_, written)| written) == self.kept.written;
+        if is_unchanged && !guarded.is_empty() { Ok(false) } else { Err(contention()) }
     }
 
-    /// Writes one oversized change without the position. A put fails if the key changes concurrently.
-    async fn alone(&self, key: &str, value: Option<&Bytes>) -> Result<()> {
+    /// Returns a condition that holds only if the key is absent or a copy. It can also fail for a copy.
+    fn is_copy(&self, key: &str) -> Compare {
+        match self.expected(key) {
+            Some(revision) => txn::modified(key).eq(revision),
+            None => txn::modified(key).lt(self.own().first_missing()),
+        }
+    }
+
+    fn note_commit(&mut self, ops: &[TxnOp], revision: Revision) {
+        self.ownership.note_commit(revision);
+        for op in ops {
+            self.expect(op.key(), if matches!(op, TxnOp::Put { .. }) { revision } else { Revision::ZERO });
+        }
+    }
+
+    /// Writes one oversized change without the position. Returns `false` if it is skipped, and fails if the key changes
+    /// concurrently.
+    async fn write_alone(&mut self, op: &TxnOp) -> Result<bool> {
+        let ops = std::slice::from_ref(op);
+        if !self.reread(ops).await?.is_empty() {
+            return Ok(false);
+        }
+        let modified = self.expected(op.key()).filter(|revision| *revision > Revision::ZERO);
+        let when = Precondition { modified, exists: Some(modified.is_some()), ..Precondition::default() };
         let fence = Some(self.lock.clone());
-        let Some(value) = value else {
-            let options = crate::DeleteOptions { fence, ..crate::DeleteOptions::default() };
-            return match self.to.delete_opts(crate::Target::Key(key), options).await {
-                Err(error) if *error.kind() != ErrorKind::NotFound => Err(error),
-                _ => Ok(()),
-            };
-        };
-        let when = match self.to.get_opts(key, GetOptions::default()).await? {
-            Some(pair) => Precondition { modified: Some(pair.modified_index), ..Precondition::default() },
-            None => Precondition { exists: Some(false), ..Precondition::default() },
-        };
-        let options = PutOptions { when, fence, ..PutOptions::default() };
-        self.to.put_opts(key, value.clone(), options).await.map(drop)
+        if let TxnOp::Put { key, value, .. } = op {
+            // If the mirror stops after the put, the next run recognizes the copy by this announcement.
+            let announced = Some(Announced { key: key.clone(), value: fingerprint(value) });
+            self.write(&[], Position { announced, ..self.position.clone() }).await?;
+            let options = PutOptions { when, fence, ..PutOptions::default() };
+            let copy = self.route.to.put_opts(key, value.clone(), options).await?;
+            self.note_commit(ops, copy.modified_index);
+        } else if modified.is_some() {
+            let options = DeleteOptions { when, fence, ..DeleteOptions::default() };
+            match self.route.to.delete_opts(crate::Target::Key(op.key()), options).await {
+                Err(error) if error != ErrorKind::NotFound => return Err(error),
+                _ => self.expected.clear(),
+            }
+        }
+        Ok(true)
     }
 
     async fn still_ours(&self) -> Result<()> {
-        let held = self.to.engine().peek(&self.lock.key).await?;
+        let held = self.route.to.engine().peek(&self.lock.key).await?;
         if held.is_some_and(|(_, token)| token == self.lock.written) {
             return Ok(());
         }
@@ -179,8 +298,16 @@ impl Target {
     }
 }
 
+fn contention() -> Error {
+    Error::new(ErrorKind::Contention, "the target was changed under the mirror; it continues from the stored position")
+}
+
+fn is_too_large(error: &Error) -> bool {
+    matches!(error.kind(), ErrorKind::TooLarge { .. })
+}
+
 fn is_rejection(error: &Error) -> bool {
-    matches!(error.kind(), ErrorKind::TooLarge { .. } | ErrorKind::InvalidArgument)
+    is_too_large(error) || *error == ErrorKind::InvalidArgument
 }
 
 /// Adds the key and advice to `error`. Correcting the source is not enough, because a resumed run reads the same

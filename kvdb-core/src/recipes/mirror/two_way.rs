@@ -2,7 +2,16 @@
 
 use super::route::Route;
 use super::target::{RECIPE, Target};
-use crate::{LockLayout, Result};
+use crate::{Error, ErrorKind, LockLayout, Result};
+
+pub(super) const ADVICE: &str =
+    "another mirror seems to copy the target back to the source; two-way mirroring is unsupported, so stop one of them";
+
+/// Fails if a mirror in the opposite direction is suspected. Call this only after a change has met another writer's key,
+/// which tells such a pair from a chain of mirrors whose ends have the same address.
+pub(super) async fn refuse(route: &Route) -> Result<()> {
+    if is_suspected(route).await.unwrap_or(false) { Err(Error::new(ErrorKind::NotEmpty, ADVICE)) } else { Ok(()) }
+}
 
 /// Returns whether another running mirror seems to be copying the target back to the source. This is a heuristic,
 /// because two different servers can have the same address, such as `localhost`.

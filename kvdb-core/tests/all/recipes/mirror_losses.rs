@@ -106,7 +106,6 @@ async fn a_refusal_lasts_until_a_comparison_loses_nothing() {
     for kind in KINDS {
         let scene = Scene::new(kind).await;
         let before = scene.position().await;
-        let committed = scene.to.get("a").await.unwrap().unwrap().modified_index;
         scene.replace();
         scene.assert_refused(scene.mirror()).await;
         scene.pass_position().await;
@@ -114,7 +113,6 @@ async fn a_refusal_lasts_until_a_comparison_loses_nothing() {
         scene.new.put("b", "old").await.unwrap();
         scene.assert_refused(scene.mirror().compare()).await;
         assert_eq!(scene.position().await["revision"], before["revision"]);
-        assert_eq!(scene.position().await["committed"], committed.get());
 
         scene.new.put_many([("a", "old"), ("c", "new")]).await.unwrap();
         assert_eq!(scene.mirror().once().run().await.unwrap().copied, 1);
@@ -246,4 +244,30 @@ async fn a_mirror_warns_if_it_is_stopped_before_it_has_recorded_a_loss() {
     closed.unwrap();
     assert_eq!(ended.unwrap_err(), ErrorKind::Closed);
     assert_eq!(warnings::take(&["went back", "only copy"]), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restored_source_is_recognized_after_it_has_passed_the_position() {
+    for kind in KINDS {
+        for keeps_b in [false, true] {
+            let scene = Scene::new(kind).await;
+            scene.from.put("lost", "only copy").await.unwrap();
+            scene.mirror().once().run().await.unwrap();
+            // The backup has the first writes of the old store. New keys then take the source past the position.
+            for _ in 0..5 {
+                scene.new.put_many([("a", "old"), ("b", "old")]).await.unwrap();
+            }
+            for number in 0..12 {
+                scene.new.put(&format!("new/{number}"), "1").await.unwrap();
+            }
+            if !keeps_b {
+                scene.new.delete("b").await.unwrap();
+            }
+            scene.replace();
+            scene.assert_refused(scene.mirror().once()).await;
+            assert!(scene.to.get("lost").await.unwrap().is_some());
+            scene.mirror().delete().once().run().await.unwrap();
+            assert_eq!(scene.to.list("").names().await.unwrap(), scene.new.list("").names().await.unwrap());
+        }
+    }
 }
