@@ -125,11 +125,11 @@ impl Membership {
     }
 }
 
-/// Converts a pair into a member. Returns `None` for nested keys, and for the folder key that Consul's UI creates.
+/// Converts a pair into a member. Returns `None` for nested keys, and for keys without a lease, which no member wrote.
 fn record(pair: &KvPair, directory: usize) -> Option<MemberRecord> {
     let id = pair.key.get(directory..)?;
     let member = || MemberRecord { id: id.to_owned(), data: pair.value.clone(), since: pair.created_index };
-    (!id.is_empty() && !id.contains('/')).then(member)
+    (pair.lease.is_some() && !id.is_empty() && !id.contains('/')).then(member)
 }
 
 /// This process's membership in a group. Dropping it leaves the group.

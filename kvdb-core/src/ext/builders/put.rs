@@ -33,24 +33,27 @@ pub struct Put<'a, K: ?Sized> {
     key: &'a str,
     value: Result<Bytes>,
     pub(super) options: PutOptions,
+    /// The lease that the key keeps unless the caller sets a TTL or another lease.
+    kept_lease: Option<LeaseId>,
     refusal: Option<Error>,
 }
 
 impl<'a, K: Kvdb + ?Sized> Put<'a, K> {
     pub(in crate::ext) fn new(kv: &'a K, key: &'a str, value: Result<Bytes>) -> Self {
-        Self { kv, key, value, options: PutOptions::default(), refusal: None }
+        Self { kv, key, value, options: PutOptions::default(), kept_lease: None, refusal: None }
     }
 
     pub(in crate::ext) fn compare(kv: &'a K, pair: &'a KvPair, flags: KvFlags, previous: Option<Bytes>) -> Self {
         let mut options = PutOptions { previous: true, ..PutOptions::default() };
-        if flags.contains(KvFlags::TTL) {
-            options.ttl = pair.ttl;
-        }
+        let expires = flags.contains(KvFlags::TTL);
+        options.ttl = pair.ttl.filter(|_| expires);
+        // Some stores report only the lease of a key that they read, not its TTL.
+        let kept_lease = pair.lease.clone().filter(|_| expires);
         let value = Precondition::from_flags(pair, flags, previous).map(|when| {
             options.when = when;
             pair.value.clone()
         });
-        Self { kv, key: &pair.key, value, options, refusal: None }
+        Self { kv, key: &pair.key, value, options, kept_lease, refusal: None }
     }
 
     /// Makes the key expire after `ttl`, unless it is written again.
@@ -95,6 +98,12 @@ impl<'a, K: Kvdb + ?Sized> Put<'a, K> {
 }
 
 awaited!(Put, KvPair, |put| match (put.value, put.refusal) {
-    (Ok(value), None) => put.kv.put_opts(put.key, value, put.options),
+    (Ok(value), None) => {
+        let mut options = put.options;
+        if options.ttl.is_none() {
+            options.lease = options.lease.or(put.kept_lease);
+        }
+        put.kv.put_opts(put.key, value, options)
+    }
     (Err(error), _) | (_, Some(error)) => refused(error),
 });
