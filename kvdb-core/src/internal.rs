@@ -5,7 +5,8 @@ use std::time::SystemTime;
 
 pub use crate::monitor::{Monitor, Report};
 use crate::recipes::{Engine, Queue};
-use crate::{Handle, Revision};
+use crate::registry::BackendFactory;
+use crate::{Error, ErrorKind, Handle, Options, Result, Revision};
 
 /// The engine's random numbers, which the simulator seeds.
 pub mod random {
@@ -15,6 +16,28 @@ pub mod random {
 /// Turns bytes into text.
 pub mod text {
     pub use crate::text::{NotText, decode, is_utf8, preview, without_mark};
+}
+
+/// Makes `portworx` the default lock layout on the stores that support it.
+#[must_use]
+pub fn for_portworx(options: Options) -> Options {
+    options.for_portworx()
+}
+
+/// Checks the endpoint of an embedded store, which would take a URI for a new name and open an empty store.
+///
+/// # Errors
+/// Returns `InvalidConfig` if the endpoint begins with one of the store's URI schemes.
+pub fn check_is_no_uri(store: &BackendFactory, endpoint: &str) -> Result<()> {
+    let Some((scheme, _)) = endpoint.split_once(':') else { return Ok(()) };
+    if std::iter::once(&store.name).chain(store.aliases).any(|name| name.eq_ignore_ascii_case(scheme)) {
+        let message = format!(
+            "the endpoint is a URI: pass it to `kvdb::connect`, or remove `{scheme}:`; if the name really begins that \
+             way, put `./` before it"
+        );
+        return Err(Error::new(ErrorKind::InvalidConfig, message));
+    }
+    Ok(())
 }
 
 /// Replaces the wall clock of the handle's periodic jobs, queues and lock records.

@@ -33,7 +33,10 @@ fn connect(endpoints: &[String], options: &Options) -> Result<Arc<dyn Backend>> 
     match endpoints {
         [] => Ok(Arc::new(MemoryBackend::new(&config))),
         [name] if name.is_empty() => Ok(Arc::new(MemoryBackend::new(&config))),
-        [name] => Ok(Arc::new(MemoryBackend::named(name, &config))),
+        [name] => {
+            kvdb_core::internal::check_is_no_uri(&FACTORY, name)?;
+            Ok(Arc::new(MemoryBackend::named(name, &config)))
+        }
         _ => Err(Error::new(ErrorKind::InvalidConfig, "a memory store has one name or none")),
     }
 }

@@ -50,6 +50,7 @@ async fn connect(endpoints: Vec<String>, options: Options) -> Result<Arc<dyn Bac
         [path] => path,
         _ => return Err(Error::new(ErrorKind::InvalidConfig, "a file store has one path")),
     };
+    kvdb_core::internal::check_is_no_uri(&FACTORY, path)?;
     config.open(path).await
 }
 

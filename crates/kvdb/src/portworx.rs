@@ -176,6 +176,9 @@ pub use crate::{Version, instance, set_instance, version};
 ///
 /// You can collect `options` from a map that uses either the Go library's option names or kvdb's.
 ///
+/// On etcd and Consul, `lock_layout` defaults to `portworx`, so that locks exclude Go processes too. Such a lock takes
+/// the Go library's key. If your data uses the same key, the lock or the put fails, and you need `lock_layout=kvdb`.
+///
 /// # Errors
 /// Returns the same errors as [`crate::new`].
 ///
@@ -192,5 +195,5 @@ pub async fn new(
         Some(callback) => options.on_fatal(move |error| callback(error)),
         None => options,
     };
-    crate::new(name, domain, machines, options).await
+    crate::new(name, domain, machines, kvdb_core::internal::for_portworx(options)).await
 }

@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::future::{Future, poll_fn};
 use std::ops::Bound;
 use std::pin::pin;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::Poll;
 use std::time::{Duration, SystemTime};
@@ -15,7 +15,9 @@ use tokio::sync::oneshot;
 use super::deadline::Deadline;
 use super::domain::Domain;
 use super::job_ids::JobIds;
-use super::latch::Latch;
+use super::keys::RecentListings;
+use super::lifecycle::{Lifecycle, RuntimeEnd, Working};
+use super::lock::HeldGoKeys;
 use crate::monitor::MonitorSlot;
 use crate::random::Generator;
 use crate::types::{Compat, Turns};
@@ -46,24 +48,10 @@ pub(crate) struct Core {
     /// Replaces the wall clock in a simulation.
     pub(crate) clock: OnceLock<Box<dyn Fn() -> SystemTime + Send + Sync>>,
     pub(crate) job_ids: JobIds,
-}
-
-/// Whether the handle can be used.
-#[derive(Debug, Default)]
-struct Lifecycle {
-    closed: Latch,
-    runtime_ended: AtomicBool,
-}
-
-/// Closes the handle when dropped. A task owns this value, so a runtime shutdown drops it. Calls then return `Closed`,
-/// watches end, and `LockGuard::lost` resolves.
-struct RuntimeEnd(Arc<Lifecycle>);
-
-impl Drop for RuntimeEnd {
-    fn drop(&mut self) {
-        self.0.runtime_ended.store(true, Ordering::Release);
-        self.0.closed.set();
-    }
+    /// `None` if a watch can replay the store's history, or if the store cannot be watched.
+    pub(crate) listings: Option<RecentListings>,
+    /// `None` unless the `portworx` lock layout is a default that the application did not ask for.
+    pub(crate) held_go_keys: Option<HeldGoKeys>,
 }
 
 impl Core {
@@ -83,6 +71,8 @@ impl Core {
         });
         Self {
             name,
+            listings: (!backend.capabilities().contains(Capabilities::WATCH_RESUME)).then(RecentListings::default),
+            held_go_keys: None,
             backend,
             domain,
             compat: Compat::None,
@@ -104,6 +94,8 @@ impl Core {
     pub(crate) fn over(&self, backend: Arc<dyn Backend>) -> Self {
         Self {
             name: self.name,
+            listings: None,
+            held_go_keys: None,
             backend,
             domain: self.domain.clone(),
             compat: self.compat,
@@ -148,6 +140,15 @@ impl Core {
         self.lifecycle.closed.wait().await;
     }
 
+    /// Marks the application's work as running under a lock or a claim. `close` releases nothing until it has stopped.
+    pub(crate) fn begin_work(&self) -> Working<'_> {
+        self.lifecycle.begin_work()
+    }
+
+    pub(crate) async fn until_no_work(&self) {
+        self.lifecycle.until_no_work().await;
+    }
+
     /// Runs a call in the handle's runtime, and adds the operation, key and backend to any error.
     pub(crate) async fn call<T>(
         &self,
@@ -180,10 +181,10 @@ impl Core {
         let (mut future, mut begun) = (pin!(future), false);
         poll_fn(|context| {
             // Every call has a timer, and a runtime wakes all its timers on shutdown, so this check is always reached.
-            if self.lifecycle.runtime_ended.load(Ordering::Acquire) {
+            let Some(_polling) = self.lifecycle.begin_poll() else {
                 let error = closed_error();
                 return Poll::Ready(Err(if begun { error.with_retry(Retry::Ambiguous) } else { error }));
-            }
+            };
             begun = true;
             let entered = self.runtime.enter();
             let polled = future.as_mut().poll(context);
@@ -239,7 +240,10 @@ impl Core {
         check_key_size(key, &self.backend.limits())
     }
 
-    pub(crate) fn check_put_size(&self, key: &Key, value: &Bytes) -> Result<()> {
+    pub(crate) fn check_put(&self, key: &Key, value: &Bytes) -> Result<()> {
+        if let Some(held) = &self.held_go_keys {
+            held.check_put(key)?;
+        }
         check_put_size(key, value, &self.backend.limits())
     }
 

@@ -19,6 +19,7 @@ pub(crate) use super::domain::{check_key, directory, relative_range};
 pub(crate) use super::job_ids::{microseconds, unix_microseconds};
 pub(crate) use super::keys::{DirectoryPage, DirectoryScan, KeySpan, ScannedDirectory};
 pub(crate) use super::lease::HeldKey;
+use super::lifecycle::Working;
 pub(crate) use super::lock::{ChangedLocks, ToTheEnd};
 use crate::backend::Recovery;
 use crate::monitor::MonitorSlot;
@@ -103,6 +104,11 @@ impl Engine {
         self.core.until_closed().await;
     }
 
+    /// Keeps `close` from releasing any lock or job until the result is dropped.
+    pub(crate) fn begin_work(&self) -> Working<'_> {
+        self.core.begin_work()
+    }
+
     /// Returns the semaphore that limits concurrent probes of this lock after an outage.
     pub(crate) fn lock_probes(&self, name: &str) -> Arc<tokio::sync::Semaphore> {
         self.locks.probes.permits(name)
@@ -119,7 +125,7 @@ impl Engine {
             self.core.ensure_open()?;
             self.core.require(Capabilities::LEASES)?;
             self.leases.check_ttl(ttl)?;
-            self.core.check_put_size(&self.core.domain.key(key)?, value)
+            self.core.check_put(&self.core.domain.key(key)?, value)
         };
         check().map_err(|error| self.core.explain(Operation::Put, key, error))
     }

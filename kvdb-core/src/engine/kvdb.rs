@@ -543,10 +543,10 @@ pub trait Kvdb: Any + fmt::Debug + Send + Sync + 'static {
     /// Closing releases the handle's leases and locks and stops its watches, so you don't need to release anything
     /// first. Other handles to the same store remain open.
     ///
-    /// Let any `run` or `run_until` call on this handle return first. Otherwise its lock is released while its work may
-    /// still be running, and the next holder can overlap with that work until its next await.
+    /// Work in a `run` or `run_until` call is cancelled at its next await, and nothing is released until it has stopped.
+    /// This method waits up to one `timeout` for that.
     ///
-    /// This method returns within twice the `timeout` option (20 seconds in total by default), even if the store does
+    /// It then returns within twice the `timeout` option (20 seconds in total by default), even if the store does
     /// not respond. Any leases and locks that it could not release expire when their time to live elapses.
     ///
     /// # Errors

@@ -3,7 +3,7 @@
 //! Each part owns its state and builds on the parts before it. The exceptions are `keys::scan` and `lease::strays`, which use
 //! `lock` to recognize the keys of waiters and their claims.
 //!
-//! 1. `core`: the backend, the domain, and whether the handle is open. `deadline` handles timeouts and retries,
+//! 1. `core`: the backend, the domain, and whether the handle is open (`lifecycle`). `deadline` handles timeouts and retries,
 //!    `retries` counts the retries, `slot` lets calls share a request, and `idle` detects a runtime that is not being
 //!    driven. `domain` converts between users' keys and absolute keys, and `latch` is a flag that tasks can wait for.
 //! 2. `keys`: reads and writes. **`keys::settle` handles lost replies; on Consul, the backend's `commit.rs` does so
@@ -40,6 +40,7 @@ mod keys;
 mod kvdb;
 mod latch;
 mod lease;
+mod lifecycle;
 mod lock;
 mod ready;
 mod retries;
@@ -59,7 +60,7 @@ use self::core::Core;
 use domain::Domain;
 use feed::Watches;
 use lease::Leases;
-use lock::{LockSettings, Locks};
+use lock::{HeldGoKeys, LockSettings, Locks};
 
 /// Low-level access to an open store and domain, for recipes that need more than the methods of [`Kvdb`]. Returned by
 /// [`Handle::engine`](crate::Handle::engine).
@@ -104,10 +105,10 @@ impl Engine {
     ) -> Result<Self> {
         let invalid = |error: Error| error.with_operation(Operation::Connect).with_backend(name);
         let mut common: Common = options.common().map_err(invalid)?;
-        if common.compat == Compat::Portworx
-            && options.get("lock_layout").is_none()
-            && LockLayout::Portworx.check(backend.capabilities()).is_ok()
-        {
+        let may_use_go_locks =
+            options.get("lock_layout").is_none() && LockLayout::Portworx.check(backend.capabilities()).is_ok();
+        let implies_go_locks = may_use_go_locks && options.is_for_portworx() && common.compat != Compat::Portworx;
+        if implies_go_locks || (may_use_go_locks && common.compat == Compat::Portworx) {
             common.lock_layout = LockLayout::Portworx;
         }
         common.lock_layout.check(backend.capabilities()).map_err(invalid)?;
@@ -115,6 +116,7 @@ impl Engine {
         let runtime = present_runtime().map_err(invalid)?;
         let mut core = Core::new(name, backend, domain, common.timeout, runtime);
         core.compat = common.compat;
+        core.held_go_keys = implies_go_locks.then(HeldGoKeys::default);
         core.password_file = options.password_file().map(Into::into);
         let core = Arc::new(core);
         let leases = Arc::new(Leases::new(Arc::clone(&core)));

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use tokio::sync::oneshot;
 
 use super::core::{Core, closed_error};
 use super::keys::{GetCall, PutCall};
@@ -137,11 +138,13 @@ impl Kvdb for Engine {
         let close = async {
             self.core.ensure_open()?;
             // Close in a separate task, so that closing finishes even if the caller drops this future.
-            let task = self.core.runtime.spawn(close(Arc::clone(&self.core), Arc::clone(&self.leases)));
+            let (is_blocked, blocked) = oneshot::channel();
+            let task = self.core.runtime.spawn(close(Arc::clone(&self.core), Arc::clone(&self.leases), is_blocked));
             let unfinished = |source| Error::new(ErrorKind::Internal, "the close did not finish").with_source(source);
             tokio::select! {
                 biased;
                 closed = task => closed.map_err(unfinished)?,
+                Ok(()) = blocked => Ok(()),
                 idle = self.core.until_idle(None) => Err(idle),
             }
         };
@@ -150,11 +153,23 @@ impl Kvdb for Engine {
 }
 
 /// Revokes the handle's leases, then closes the backend even if that failed. Any remaining leases expire.
-async fn close(core: Arc<Core>, leases: Arc<Leases>) -> Result<()> {
+///
+/// Work that runs under a lock or a claim is cancelled at its next poll, and must be gone before anything is released.
+/// If that takes a whole timeout, `is_blocked` lets the caller return.
+async fn close(core: Arc<Core>, leases: Arc<Leases>, is_blocked: oneshot::Sender<()>) -> Result<()> {
     if !core.close() {
         return Err(closed_error());
     }
-    let revoked = leases.close().await;
+    let ending = leases.take_all();
+    if tokio::time::timeout(core.timeout, core.until_no_work()).await.is_err() {
+        tracing::warn!(
+            event = "close_blocked",
+            "work under a lock or a job is blocked or not being polled; the handle's leases end when it stops, or expire"
+        );
+        let _ = is_blocked.send(());
+        core.until_no_work().await;
+    }
+    let revoked = leases.revoke_all(ending).await;
     core.deadline(None).one(core.backend.close()).await?;
     revoked
 }
@@ -202,7 +217,8 @@ impl Kvdb for Snapshot {
 
     async fn snapshot_opts(&self, prefixes: &[&str], options: SnapshotOptions) -> Result<Snapshot> {
         let core = self.core();
-        core.call(Operation::Snapshot, "", options.timeout, core.snapshot(prefixes, options)).await
+        let snapshot = core.call(Operation::Snapshot, "", options.timeout, core.snapshot(prefixes, options)).await?;
+        Ok(snapshot.taken_of(self))
     }
 
     async fn watch_opts(&self, target: Target<'_>, _options: WatchOptions) -> Result<Watch> {

@@ -177,7 +177,7 @@ pub trait KvdbExt: Kvdb {
 
     /// Writes a key, serializing its value as JSON.
     ///
-    /// A finite float is read back exactly. JSON cannot represent infinity or NaN, so they are stored as `null`.
+    /// A float is read back exactly.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -188,7 +188,7 @@ pub trait KvdbExt: Kvdb {
     /// ```
     ///
     /// # Errors
-    /// Returns `Serialization` if the value cannot be serialized as JSON.
+    /// Returns `Serialization` if the value cannot be serialized as JSON, which includes NaN and infinity.
     fn put_value<'a, T: Serialize + ?Sized>(&'a self, key: &'a str, value: &T) -> Put<'a, Self> {
         Put::new(self, key, to_json(value).map_err(|error| error.with_key(key)))
     }
@@ -774,8 +774,8 @@ pub trait KvdbExt: Kvdb {
 
     /// Writes `pair.value` if the conditions given by `flags` and `previous` hold, as in portworx/kvdb.
     ///
-    /// If `KvFlags::TTL` is set, the key expires after `pair.ttl`. Otherwise, it never expires. In new code, use
-    /// [`if_unchanged`](Put::if_unchanged).
+    /// If `KvFlags::TTL` is set, the key expires after `pair.ttl`, or stays on `pair.lease` if the pair has no TTL.
+    /// Otherwise, it never expires. In new code, use [`if_unchanged`](Put::if_unchanged).
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {

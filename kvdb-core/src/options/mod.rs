@@ -104,6 +104,8 @@ pub struct Options {
     read_elsewhere: BTreeSet<&'static str>,
     /// Whether these options are for a backend or wrapper that makes no network connections.
     is_local: bool,
+    /// Whether `kvdb::portworx::new` is opening the store.
+    is_for_portworx: bool,
     /// The file from which the password was read.
     password_file: Option<PathBuf>,
     on_fatal: Option<FatalCallback>,
@@ -382,6 +384,14 @@ impl Options {
     #[must_use]
     pub fn for_local_use(&self) -> Self {
         Self { is_local: true, ..self.clone() }
+    }
+
+    pub(crate) fn for_portworx(self) -> Self {
+        Self { is_for_portworx: true, ..self }
+    }
+
+    pub(crate) const fn is_for_portworx(&self) -> bool {
+        self.is_for_portworx
     }
 
     /// Parses the options that all stores accept.

@@ -48,15 +48,14 @@
 //!
 //! # Rolling upgrade
 //!
-//! By default, this library and the Go library store their locks under different keys, so they do not exclude each
-//! other. On etcd or Consul, while Go processes are still running, open the store with `lock_layout=portworx`
-//! ([`crate::LockLayout::Portworx`]) and use the same domain and lock names. Each lock then also holds the Go library's
-//! key. `compat=portworx` implies this option, unless you also set `lock_layout=kvdb`.
+//! On etcd and Consul, `kvdb::portworx::new` and `compat=portworx` default to `lock_layout=portworx`
+//! ([`crate::LockLayout::Portworx`]), in which each lock also holds the Go library's key. Go processes with the same
+//! domain and lock names then share your locks. If you open the store in another way, set that option yourself.
 //!
-//! 1. Replace the Go processes one by one. Start each new one with the option.
-//! 2. When no Go process is left, restart the new ones one by one without the option.
+//! 1. Replace the Go processes one by one.
+//! 2. When no Go process is left, you can restart the new ones one by one with `lock_layout=kvdb`, which is faster.
 //!
-//! A lock has at most one holder throughout the upgrade, because processes with and without the option also exclude
+//! A lock has at most one holder throughout the upgrade, because processes with either layout also exclude
 //! each other. However, you lose the lock if the Go library's key is deleted, which happens when a Go process unlocks a
 //! lock that it has already lost. A Go process polls for a free lock once a second, so it may wait a long time if other
 //! processes keep reacquiring the lock immediately.
@@ -325,8 +324,8 @@ pub trait Portworx: Kvdb {
 
     /// Atomically writes `pair.value` if the conditions given by `flags` and `prev_value` hold.
     ///
-    /// With [`KVTTL`], the key expires after `pair.ttl`. Without that flag, it is permanent. On etcd, Consul and Redis,
-    /// `get` does not return the TTL, so set `pair.ttl` yourself to keep the key from becoming permanent.
+    /// With [`KVTTL`], the key expires after `pair.ttl`. If that is `None`, the key stays on `pair.lease`, and expires
+    /// when it would have before. Without the flag, the key becomes permanent.
     ///
     /// To create a key, pass a pair whose `modified_index` is 0, such as a new pair. Either set [`KVModifiedIndex`], in
     /// which case `prev_value` is ignored, or pass neither a condition flag nor a `prev_value`.
@@ -379,8 +378,9 @@ pub trait Portworx: Kvdb {
     /// The watch covers all writes made after this method returns. See [`crate::recipes::call_back`] for how it ends.
     /// With `compat=portworx` on etcd and Consul, the callback's first argument includes the domain.
     ///
-    /// Consul and ZooKeeper keep no history, so they do not deliver deletions made between `wait_index` and this call.
-    /// They may also coalesce rapid changes to a key.
+    /// Consul and ZooKeeper keep no history, so they may coalesce rapid changes to a key. Take `wait_index` from an
+    /// `enumerate` or `snapshot` of this handle. With any other index, the callback gets `Compacted` if it may have
+    /// missed a deletion.
     ///
     /// # Errors
     /// Fails if the watch cannot be started, for example with `Compacted` if the history after `wait_index` is gone, or
@@ -540,7 +540,7 @@ pub trait Portworx: Kvdb {
             let prefixes: Vec<_> = prefixes.iter().map(|prefix| dialect.prefix(prefix)).collect();
             let snapshot = self.snapshot_opts(&prefixes.iter().map(AsRef::as_ref).collect::<Vec<_>>(), options).await?;
             let index = snapshot.revision();
-            Ok((snapshot.with_go_keys(), index))
+            Ok((snapshot.like_portworx(), index))
         }
     }
 

@@ -24,7 +24,12 @@ pub(super) async fn watch<K: Kvdb + ?Sized, O: Send + 'static>(
     let watched = dialect.watched(target.name());
     let watch = match target {
         Target::Key(key) => open(kv, Target::Key(&stored(kv, key)), wait_index).await?,
-        _ => open(kv, dialect.target(&dialect.prefix(target.name())), wait_index).await?,
+        _ => {
+            let prefix = dialect.prefix(target.name());
+            let tree = dialect.target(&prefix);
+            let watch = open(kv, tree, wait_index).await?;
+            if watch.missed_deletions.is_some() { watch } else { without_gap_beside(kv, tree, wait_index, watch).await }
+        }
     };
     call_back(watch, move |change| callback(&watched, &opaque, change))
 }
@@ -36,21 +41,26 @@ pub(super) async fn collected<K: Kvdb + ?Sized>(kv: &K, target: Target<'_>, star
         Err(error) if error == ErrorKind::PermissionDenied => return kv.watch_opts(target, after(start_index)).await,
         watch => watch?,
     };
-    if start_index == Revision::ZERO || kv.capabilities().contains(Capabilities::WATCH_RESUME) {
-        return Ok(watch);
+    Ok(without_gap_beside(kv, target, start_index, watch).await)
+}
+
+/// A store without history reports a gap if any key in the watched range has changed, even one outside the tree. If a
+/// watch on just the directory finds no gap, no deletion in the directory was missed, so the gap can be hidden.
+async fn without_gap_beside<K: Kvdb + ?Sized>(kv: &K, target: Target<'_>, index: Revision, watch: Watch) -> Watch {
+    // A watch that begins with a gap starts at a later revision than it was asked to.
+    if index == Revision::ZERO || watch.revision() == index || kv.capabilities().contains(Capabilities::WATCH_RESUME) {
+        return watch;
     }
-    // A store without history reports a gap if any key in the watched range has changed, even one outside the tree. If a
-    // watch on just the directory finds no gap, no deletion in the directory was missed, so the gap can be hidden.
-    let directory = WatchOptions { on_gap: Some(OnGap::Fail), ..after(start_index) };
+    let directory = WatchOptions { on_gap: Some(OnGap::Fail), ..after(index) };
     if kv.watch_opts(target, directory).await.is_err() {
-        return Ok(watch);
+        return watch;
     }
     let revision = watch.revision();
     let events = watch.map_ok(|event| match event {
         Event::Resynced { revision, complete: true } => Event::Progress(revision),
         event => event,
     });
-    Ok(Watch::new(events.boxed(), revision))
+    Watch::new(events.boxed(), revision)
 }
 
 fn after(index: Revision) -> WatchOptions {
@@ -70,13 +80,16 @@ async fn open<K: Kvdb + ?Sized>(kv: &K, target: Target<'_>, index: Revision) -> 
         }
         target => target,
     };
-    let watch = kv.watch_opts(range, after(index)).await?;
+    let mut watch = kv.watch_opts(range, after(index)).await?;
     let revision = watch.revision();
     // Filter out two kinds of event. The range includes keys outside the tree, such as `a-b`, which sorts between `a` and
     // `a/b`. And a store without history delivers unchanged keys too if anything has changed since `index`.
     let is_change = move |pair: &KvPair| pair.modified_index > index && dialect.covers(&name, &pair.key);
+    let missed_deletions = watch.missed_deletions.take().map(|pairs| pairs.into_iter().filter(&is_change).collect());
     let events = watch.try_filter(move |event| ready(event.pair().is_none_or(&is_change)));
-    Ok(Watch::new(events.map_ok(with_action_of_write).boxed(), revision))
+    let mut watch = Watch::new(events.map_ok(with_action_of_write).boxed(), revision);
+    watch.missed_deletions = missed_deletions;
+    Ok(watch)
 }
 
 /// Replaces the `Get` action of a listed pair with `Create` or `Set`, because the Go library's watches never deliver `KVGet`.

@@ -9,7 +9,7 @@ use tokio::task::AbortHandle;
 
 use crate::blocking_callback::run_blocking_callback;
 use crate::types::Mutex;
-use crate::{Error, ErrorKind, Event, KvPair, Operation, Result, Watch};
+use crate::{Error, ErrorKind, Event, KvPair, Operation, Result, Revision, Watch};
 
 /// Calls `callback` for each change that `watch` delivers, one at a time, in the background.
 ///
@@ -34,10 +34,9 @@ use crate::{Error, ErrorKind, Event, KvPair, Operation, Result, Watch};
 ///
 /// The callback may block. Like any slow reader, it delays only its own watch.
 ///
-/// The callback can miss deletions if the watch starts `after` a revision whose history is gone and then
-/// resynchronizes, which is the default on Consul and ZooKeeper. In that case, the callback receives every existing
-/// key, kvdb logs a warning, and the watch continues. To get `Compacted` instead, start the watch with
-/// `on_gap(OnGap::Fail)`.
+/// Consul and ZooKeeper keep no history. If a watch there starts `after` an index and anything has changed since, the
+/// callback receives every existing key, and then the deletions since the listing that the index came from. If this
+/// handle made no such listing, the deletions are unknown, and the watch ends with `Compacted`.
 ///
 /// # Errors
 /// Returns `InvalidArgument` if called outside a tokio runtime.
@@ -149,17 +148,19 @@ async fn drive<C>(mut watch: Watch, mut callback: C, gate: Arc<Gate>)
 where
     C: FnMut(Result<KvPair>) -> Result<()> + Send + 'static,
 {
+    let mut deletions = Vec::new().into_iter();
     let last = loop {
         // A watch with a long backlog is always ready. Without this, other tasks on the thread would not run.
         tokio::task::coop::consume_budget().await;
-        let pair = match watch.next().await {
+        let event = match deletions.next() {
+            Some(pair) => Some(Ok(Event::Delete(pair))),
+            None => watch.next().await,
+        };
+        let pair = match event {
             Some(Ok(Event::Put(pair) | Event::Delete(pair) | Event::Expire(pair))) => pair,
             Some(Ok(Event::Resynced { revision, complete: true })) => {
-                tracing::warn!(
-                    %revision,
-                    "the store lacks the history that a watch needs, so its callback got the existing keys but no deletions; \
-                     list the keys to find those that are gone"
-                );
+                let Some(missed) = watch.missed_deletions.take() else { break unknown_deletions(revision) };
+                deletions = missed.into_iter();
                 continue;
             }
             Some(Ok(Event::Progress(_) | Event::Synced(_) | Event::Resynced { .. })) => continue,
@@ -191,6 +192,12 @@ where
         Some((callback, returned))
     };
     run_blocking_callback(call).await.flatten()
+}
+
+fn unknown_deletions(oldest: Revision) -> Error {
+    let message = "the store cannot tell which keys were deleted since the start index; list the keys with this handle, \
+                   and watch from that listing's index";
+    Error::new(ErrorKind::Compacted { oldest }, message).with_operation(Operation::Watch)
 }
 
 fn stopped(message: &'static str) -> Error {

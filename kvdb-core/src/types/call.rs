@@ -218,6 +218,8 @@ pub struct LockOptions {
     /// Whether to wait outside the queue if a periodic job holds the lock alone. The call then returns `LockTimeout` once
     /// that holder has left. In every other case, and on stores without `NATIVE_TXN`, the call queues as usual.
     pub(crate) stands_by: bool,
+    /// Whether to fail instead of waiting behind an election's candidate.
+    pub(crate) fails_behind_election: bool,
     /// The call sets this flag if it had joined the queue, and left because of a transient error or because its lease
     /// ran out for lack of a renewal.
     pub(crate) interrupted: Signal,

@@ -91,6 +91,7 @@ on_every_store! {
     "13.19 compat=portworx: lists, snapshots and dumps are those of the Go library" => compat_option::lists;
     "13.19 compat=portworx: watches and collectors take a text" => compat_option::watches;
     "13.19 compat=portworx: the layouts are those of the Go library, unless they are set" => compat_option::layouts;
+    "8.13 new takes the Go library's lock key by default, and refuses to share it with data" => open::go_locks;
     "13.20 a Go options map opens every store, and no server drops credentials" => compat_option::options_map;
 }
 

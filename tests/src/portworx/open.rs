@@ -233,3 +233,23 @@ pub(super) async fn options(fixture: Fixture) -> Proof {
     }
     Ok(())
 }
+
+pub(super) async fn go_locks(store: Fixture) -> Proof {
+    let kv = store.open(Options::new()).await?;
+    let lock = kv.lock("volume").await?;
+    let keys = kv.enumerate("").await?;
+    if !kv.capabilities().contains(kvdb::Capabilities::PORTWORX_LOCKS) {
+        ensure_eq!(keys, []);
+        return Ok(());
+    }
+    // A Go process holds the lock exactly while this key exists.
+    let [KVPair { key, .. }] = &keys[..] else { return Err(kvdb_testsuite::Failure::new(format_args!("{keys:?}"))) };
+    let names_the_cure = |error: kvdb::Error| error == ErrIllegal && error.message().contains("lock_layout=kvdb");
+    ensure!(kv.put(key, "data", 0).await.is_err_and(names_the_cure) && lock.is_held());
+    kv.unlock(&lock).await?;
+    kv.put(key, "data", 0).await?;
+    ensure!(kv.lock("volume").await.is_err_and(names_the_cure));
+    ensure_eq!(kv.get(key).await?.value, "data");
+    let cured = store.open(Options::new().set("lock_layout", "kvdb")).await?;
+    Ok(cured.unlock(&cured.lock("volume").await?).await?)
+}

@@ -6,7 +6,7 @@ use std::future::{pending, ready};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use kvdb_core::prelude::*;
-use kvdb_core::recipes::{Once, OnceTurn};
+use kvdb_core::recipes::{Election, ElectionOptions, Once, OnceTurn};
 use kvdb_sim::Profile;
 use tokio::time::sleep;
 
@@ -296,5 +296,57 @@ fn a_reset_forgets_when_a_schedule_was_first_seen() {
         sleep(5 * MINUTE).await;
         assert_eq!(runs(&jobs, 10 * MINUTE).await?, [900]);
         Ok(())
+    });
+}
+
+#[test]
+fn moving_the_offset_repeats_no_run_and_skips_no_day() {
+    const HOUR: u64 = 3600;
+    // In hours: when the change is deployed, the new offset, and the next run. The last run was at 2.
+    for (deployed, offset, next) in [(15.0, 3, 27), (2.5, 3, 27), (15.0, 1, 25), (15.0, 23, 23), (28.0, 3, 27)] {
+        for profile in [Profile::Etcd, Profile::Consul] {
+            let runtime =
+                tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
+            runtime.block_on(async {
+                let kv = kvdb_sim::Sim::like(profile).client("a").unwrap();
+                let hours = |hours: f64| Duration::from_secs(HOUR).mul_f64(hours);
+                let run = async |offset: u64, time: Duration| {
+                    let numbers = RefCell::new(Vec::new());
+                    let work = |turn: OnceTurn| {
+                        numbers.borrow_mut().push((turn.number() - START) / HOUR);
+                        ready(Ok::<_, Error>(()))
+                    };
+                    let job = Once::new(&kv, "report").every(hours(24.0)).offset(Duration::from_secs(offset * HOUR));
+                    job.run_until(sleep(time), work).await.unwrap();
+                    numbers.take()
+                };
+                sleep(hours(2.0)).await;
+                assert_eq!(run(2, MINUTE).await, [2]);
+                sleep(hours(deployed - 2.0)).await;
+                assert_eq!(run(offset, hours(30.0 - deployed)).await, [next], "offset {offset} from {deployed}");
+            });
+        }
+    }
+}
+
+#[test]
+fn a_job_with_the_name_of_an_election_fails() {
+    on_every_profile(async |_, [kv, other]| {
+        let election = Election::new(&other, "report");
+        let jobs = async {
+            let work = |_| ready(Ok::<_, Error>(()));
+            let job = || Once::new(&kv, "report");
+            for ended in [
+                job().every(MINUTE).run_until(sleep(5 * MINUTE), work).await,
+                job().schedule(ticks(&[30_000.0])).run_until(sleep(5 * MINUTE), work).await,
+                job().wait(5 * MINUTE).run(1, work).await.map(drop),
+            ] {
+                let error = ended.unwrap_err();
+                assert!(error == ErrorKind::InvalidArgument && error.message().contains("election"), "{error}");
+            }
+            Ok(())
+        };
+        let mut jobs = Some(jobs);
+        election.run("leader", ElectionOptions::new(), |_| jobs.take().unwrap()).await
     });
 }

@@ -80,7 +80,7 @@ impl Model {
     }
 
     /// The prefix of the keys of a directory.
-    fn start(prefix: &str) -> String {
+    pub(super) fn start(prefix: &str) -> String {
         if prefix.is_empty() || prefix.ends_with('/') { prefix.to_owned() } else { format!("{prefix}/") }
     }
 

@@ -47,6 +47,10 @@ pub(super) async fn under_writers(ctx: Ctx) -> Proof {
             ensure_eq!(early, listed, "{what}, read earlier and later");
         }
         for key in (0..3).flat_map(|dir| (0..7).map(move |n| format!("w/{dir}/{n}"))) {
+            if !prefixes.is_empty() && !prefixes.iter().any(|prefix| key.starts_with(&format!("{prefix}/"))) {
+                expect_kind(snapshot.get(&key).await, &ErrorKind::InvalidArgument)?;
+                continue;
+            }
             let found = snapshot.get(&key).await?.map(|pair| (pair.value, pair.created_index, pair.modified_index));
             ensure_eq!(found.as_ref(), expected.get(&key), "{key} in {what}");
         }

@@ -48,10 +48,12 @@ pub(super) async fn lists(ctx: Ctx) -> Proof {
         let snapshot = kv.snapshot(&["c", "a/b"]).await?;
         for key in ALL {
             let inside = key == "a/b/c" || key == "c/x";
-            ensure_eq!(snapshot.get(key).await?.is_some(), inside, "{kind}: {key} in a snapshot of c and a/b");
+            let read = snapshot.get(key).await.map(|pair| pair.is_some()).map_err(|error| error.kind().clone());
+            let expected = if inside { Ok(true) } else { Err(ErrorKind::InvalidArgument) };
+            ensure_eq!(read, expected, "{kind}: {key} in a snapshot of c and a/b");
         }
         ensure_eq!(snapshot.count("a").await?, 1, "{kind}");
-        ensure_eq!(snapshot.count("b").await?, 0, "{kind}");
+        expect_kind(snapshot.count("b").await, &ErrorKind::InvalidArgument)?;
         ensure_eq!(snapshot.keys("").await?, ["a", "c"], "{kind}");
     }
     Ok(())

@@ -127,3 +127,16 @@ async fn a_bolt_file_is_named_and_left_unchanged() {
     }
     assert_eq!(std::fs::read(&path).unwrap(), content);
 }
+
+#[tokio::test]
+async fn a_uri_as_the_endpoint_of_an_embedded_store_is_refused() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("app.redb");
+    for (store, scheme) in [("redb", "redb"), ("bolt-kv", "file"), ("mem", "mem")] {
+        let endpoint = format!("{scheme}:{}", path.display());
+        let error = kvdb::new(store, "", &[&endpoint], Options::new()).await.unwrap_err();
+        assert!(error == ErrorKind::InvalidConfig && error.message().contains("is a URI"), "{error}");
+    }
+    let odd_name = directory.path().join("redb:app.redb");
+    kvdb::new("redb", "", &[odd_name.to_str().unwrap()], Options::new()).await.unwrap();
+}

@@ -9,7 +9,7 @@ use futures_core::stream::{BoxStream, Stream};
 use futures_util::StreamExt;
 
 use crate::types::Attachment;
-use crate::{Event, OnGap, Result, Revision, Snapshot};
+use crate::{Event, KvPair, OnGap, Result, Revision, Snapshot};
 
 /// Options for starting a watch.
 #[derive(Clone, Debug, Default)]
@@ -65,13 +65,16 @@ pub struct Watch {
     events: BoxStream<'static, Result<Event>>,
     revision: Revision,
     attached: Vec<Attachment>,
+    /// If the watch begins with `Resynced { complete: true }`, the deletions that it has missed. `None` if they are
+    /// unknown.
+    pub(crate) missed_deletions: Option<Vec<KvPair>>,
 }
 
 impl Watch {
     /// Creates a watch from a stream of the events after `revision`. Use this when implementing a wrapper.
     #[must_use]
     pub fn new(events: BoxStream<'static, Result<Event>>, revision: Revision) -> Self {
-        Self { events, revision, attached: Vec::new() }
+        Self { events, revision, attached: Vec::new(), missed_deletions: None }
     }
 
     /// Keeps a wrapper's attachment alive until the watch is dropped.

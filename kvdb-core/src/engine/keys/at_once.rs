@@ -110,7 +110,7 @@ impl<'a> PutCall<'a> {
             return None;
         }
         let key = core.domain.key(self.name).ok()?;
-        core.check_put_size(&key, &self.value).ok()?;
+        core.check_put(&key, &self.value).ok()?;
         let plan = Plan::of(&mut options.when.clone()).ok()?;
         if matches!(plan, Plan::Examine) {
             return None;

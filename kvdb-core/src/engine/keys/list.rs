@@ -10,6 +10,7 @@ use futures_core::Stream;
 use futures_core::stream::BoxStream;
 use futures_util::{StreamExt, stream};
 
+use super::ListedNames;
 use crate::engine::core::Core;
 use crate::engine::deadline::Deadline;
 use crate::{
@@ -124,7 +125,10 @@ impl Core {
         let deadline = self.deadline(options.timeout);
         let per_page = deadline.renewed();
         let pages = self.raw_pages(&range, &scan, deadline);
-        let lister = Lister { core: Arc::clone(self), pages, range, scan, per_page, at_once, returned: 0, hidden: 0 };
+        let is_remembered = self.listings.is_some() && options.limit.is_none() && !options.count_only;
+        let names = is_remembered.then(|| ListedNames::new(range.clone()));
+        let core = Arc::clone(self);
+        let lister = Lister { core, pages, range, scan, per_page, at_once, returned: 0, hidden: 0, names };
         let count_only = options.count_only;
         let stream = stream::try_unfold(lister, move |mut lister| async move {
             let page = lister.next().await?;
@@ -212,6 +216,8 @@ struct Lister {
     /// How many keys the backend has returned for the current limit, and how many of them are hidden.
     returned: usize,
     hidden: usize,
+    /// The names so far, if the handle remembers this listing.
+    names: Option<ListedNames>,
 }
 
 impl Lister {
@@ -258,8 +264,16 @@ impl Lister {
                 if let Some(last) = page.entries.last().map(|entry| &entry.key).or(page.names.last()) {
                     self.range = self.range.beyond(last.clone(), self.scan.reverse);
                 }
+                if let Some(names) = &mut self.names {
+                    names.add_page(&page);
+                }
                 self.scan.read.at = Some(page.revision);
                 return Ok(Some(page));
+            }
+            if let (Some(listings), Some(names), Some(revision)) =
+                (&self.core.listings, self.names.take(), self.scan.read.at)
+            {
+                listings.remember(names, revision);
             }
             if self.hidden == 0 || self.scan.limit != Some(self.returned) {
                 return Ok(None);

@@ -116,7 +116,7 @@ impl Core {
             }
             lowered.push(match op {
                 TxnOp::Put { value, ttl, lease, .. } => {
-                    self.check_put_size(&key, &value).map_err(|error| error.with_key(&name))?;
+                    self.check_put(&key, &value).map_err(|error| error.with_key(&name))?;
                     bytes += value.len();
                     if ttl.is_some() && lease.is_some() {
                         return Err(Error::invalid("a put takes a TTL or a lease, not both").with_key(name));

@@ -54,7 +54,7 @@ impl Core {
     pub(crate) async fn put(&self, name: &str, value: Bytes, options: PutOptions) -> Result<KvPair> {
         self.ensure_open()?;
         let key = self.domain.key(name)?;
-        self.check_put_size(&key, &value)?;
+        self.check_put(&key, &value)?;
         if options.lease.is_some() {
             self.require(Capabilities::LEASES)?;
         }

@@ -227,12 +227,16 @@ impl Leases {
         self.cleanup.done().await;
     }
 
-    /// Revokes the leases of the handle, all at the same time. Those that cannot be revoked in time expire.
-    pub(crate) async fn close(&self) -> Result<()> {
+    /// Forgets all leases of the handle, and returns them.
+    pub(crate) fn take_all(&self) -> Vec<LeaseId> {
+        [self.sessions.drain(), self.granted.drain()].concat()
+    }
+
+    /// Revokes leases, all at the same time. Those that cannot be revoked in time expire.
+    pub(crate) async fn revoke_all(&self, leases: Vec<LeaseId>) -> Result<()> {
         let revoke = async |lease: LeaseId, limit: Option<Duration>| {
             self.core.deadline(limit).write(|| self.claims.revoke(&*self.core.backend, &lease)).await
         };
-        let leases = [self.sessions.drain(), self.granted.drain()].concat();
         let mut lost = self.claims.leases();
         lost.retain(|lease| !leases.contains(lease));
         let lost = join_all(lost.into_iter().map(|lease| revoke(lease, Some(AFTER_LOSS))));

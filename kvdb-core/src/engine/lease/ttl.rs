@@ -20,7 +20,7 @@ impl Leases {
         let Some(ttl) = options.ttl else { return self.core.put(name, value, options).await };
         self.core.ensure_open()?;
         let key = self.core.domain.key(name)?;
-        self.core.check_put_size(&key, &value)?;
+        self.core.check_put(&key, &value)?;
         self.core.require(Capabilities::TTL)?;
         if options.lease.is_some() {
             return Err(Error::invalid("a put takes a TTL or a lease, not both"));

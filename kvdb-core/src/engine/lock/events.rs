@@ -82,7 +82,7 @@ impl Locks {
             let entries = entries.filter(|all| scan.limit.is_none_or(|limit| all.len() < limit));
             let queue = Queue::new(directory, entries.unwrap_or_default(), Revision::ZERO);
             let holder = queue.holder(directory);
-            if !is_job || holder.is_some_and(|holder| !directory.is_job(holder)) {
+            if !is_job || holder.is_some_and(|holder| !directory.has_purpose(holder, LockPurpose::Job)) {
                 break directory.describe(holder).0;
             }
         };

@@ -491,6 +491,8 @@ impl LockGuard {
 
     /// Runs `work` until it ends or the lock is lost.
     pub(crate) async fn while_held<T>(&self, work: impl Future<Output = T>) -> Result<T> {
+        // Declared first, so that it outlives the work.
+        let _working = self.held.locks.core.begin_work();
         let mut work = std::pin::pin!(work);
         // If the process was suspended, `work` can wake up before the task that reports the loss.
         let checked = std::future::poll_fn(|context| {

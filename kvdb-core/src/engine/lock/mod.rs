@@ -48,6 +48,7 @@ pub(crate) use self::ids::waiter_keys;
 pub(crate) use cancel::ToTheEnd;
 pub(super) use delay::claim_of;
 pub use guard::LockGuard;
+pub(crate) use portworx::HeldGoKeys;
 use queue::{Directory, Queue};
 pub(crate) use tree::ChangedLocks;
 

@@ -3,7 +3,12 @@
 //! A waiter first reaches the front of the queue, then creates this key with the same lease. A Go process waits only
 //! for the key, and a process using the `kvdb` layout waits only in the queue, so they cannot deadlock. The fence
 //! checks this key, because its owner excludes both kinds of process. The lock is lost if the key disappears.
+//!
+//! The key lies among the application's keys. If the application did not choose this layout, a clash with its data is
+//! refused at once: the lock would otherwise wait forever, or a put would end it.
 
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,9 +17,33 @@ use super::Locks;
 use crate::backend::Backoff;
 use crate::engine::deadline::{Deadline, is_safe_to_repeat};
 use crate::key_text::short;
+use crate::types::{Attachment, Mutex};
 use crate::{
     Batch, Entry, Error, ErrorKind, Guard, Key, LeaseId, LockHolder, LockLayout, Op, OpResult, Outcome, Result, Retry,
 };
+
+/// The Go library's keys of the locks that a handle holds. An entry counts for as long as its attachment lives.
+#[derive(Debug, Default)]
+pub(crate) struct HeldGoKeys(Mutex<HashMap<Key, Weak<()>>>);
+
+impl HeldGoKeys {
+    pub(super) fn insert(&self, key: Key) -> Attachment {
+        let is_held = Arc::new(());
+        let mut keys = self.0.lock();
+        if keys.len() == keys.capacity() {
+            keys.retain(|_, is_held| is_held.strong_count() > 0);
+        }
+        keys.insert(key, Arc::downgrade(&is_held));
+        Box::new(is_held)
+    }
+
+    pub(crate) fn check_put(&self, key: &Key) -> Result<()> {
+        match self.0.lock().get(key) {
+            Some(is_held) if is_held.strong_count() > 0 => Err(clash(key)),
+            _ => Ok(()),
+        }
+    }
+}
 
 impl Locks {
     /// Waits until the Go library's key is absent, then creates it.
@@ -42,6 +71,9 @@ impl Locks {
                 }
                 if entry.lease.is_none() && self.core.backend.delete_abandoned_lock(&key).await? {
                     continue;
+                }
+                if entry.lease.is_none() && self.core.held_go_keys.is_some() {
+                    return Err(clash(&key));
                 }
                 if !wait {
                     return Err(taken(&entry));
@@ -102,6 +134,14 @@ fn locker_id(value: &Bytes) -> String {
         Ok(locker) => locker.id,
         Err(_) => String::from_utf8_lossy(value).into_owned(),
     }
+}
+
+fn clash(key: &Key) -> Error {
+    Error::invalid(format!(
+        "`{}` is both a data key and the key that portworx/kvdb uses for a lock; rename one of them, or set the option \
+         `lock_layout=kvdb` if no Go process takes the lock",
+        short(&key.to_string())
+    ))
 }
 
 fn taken(entry: &Entry) -> Error {

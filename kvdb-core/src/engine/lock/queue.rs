@@ -178,9 +178,8 @@ impl Directory {
         }
     }
 
-    /// Returns whether a waiter is a replica of a periodic job.
-    pub(super) fn is_job(&self, waiter: &Entry) -> bool {
-        self.holder(waiter).is_ok_and(|holder| holder.purpose == LockPurpose::Job)
+    pub(super) fn has_purpose(&self, waiter: &Entry, purpose: LockPurpose) -> bool {
+        self.holder(waiter).is_ok_and(|holder| holder.purpose == purpose)
     }
 
     /// Like [`Directory::holder`], but never fails, so that one unreadable record doesn't break a whole listing.

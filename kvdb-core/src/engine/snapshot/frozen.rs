@@ -62,7 +62,11 @@ pub(super) fn within(ranges: &[KeyRange], key: &Key) -> bool {
 
 /// A store that does not change, except by [`super::Snapshot::snap_put`].
 #[derive(Clone, Debug)]
-pub(super) struct Frozen(Arc<State>);
+pub(super) struct Frozen {
+    state: Arc<State>,
+    /// The ranges in which a key that the snapshot lacks counts as absent. Elsewhere, the key is unknown.
+    known: Arc<[KeyRange]>,
+}
 
 #[derive(Debug)]
 struct State {
@@ -86,16 +90,48 @@ pub(super) enum Base {
 impl Frozen {
     pub(super) fn new(backend: &dyn Backend, revision: Revision, ranges: Vec<KeyRange>, base: Base) -> Self {
         let (capabilities, limits) = (backend.capabilities(), backend.limits());
-        Self(Arc::new(State { revision, ranges, base, overlay: RwLock::default(), capabilities, limits }))
+        let known = ranges.as_slice().into();
+        Self {
+            state: Arc::new(State { revision, ranges, base, overlay: RwLock::default(), capabilities, limits }),
+            known,
+        }
+    }
+
+    /// Reports every key outside the snapshot as absent, as portworx/kvdb does.
+    pub(super) fn answer_for_all_keys(&mut self) {
+        self.known = [KeyRange::all()].into();
+    }
+
+    /// Knows only what `source` knew, for a snapshot that was taken of another one.
+    pub(super) fn narrow_to(&mut self, source: &Self) {
+        let inner = |one: &Self, other: &Self| {
+            let is_shared = |range: &&KeyRange| other.known.iter().any(|outer| range.is_inside(outer));
+            one.known.iter().filter(is_shared).cloned().collect::<Vec<_>>()
+        };
+        self.known = [inner(self, source), inner(source, self)].concat().into();
+    }
+
+    /// Returns whether the snapshot has every key that the store had in the range.
+    pub(super) fn covers(&self, range: &KeyRange) -> bool {
+        [&*self.state.ranges, &*self.known].iter().all(|ranges| ranges.iter().any(|outer| range.is_inside(outer)))
+    }
+
+    /// Returns whether the snapshot knows nothing about any part of the range.
+    fn misses(&self, range: &KeyRange) -> bool {
+        let starts_before_end_of = |one: &KeyRange, other: &KeyRange| {
+            !KeyRange { start: one.start.clone(), end: other.end.clone() }.is_empty()
+        };
+        let overlaps = |known: &KeyRange| starts_before_end_of(known, range) && starts_before_end_of(range, known);
+        !range.is_empty() && !self.known.iter().any(overlaps) && select(&self.state.overlay(), range).is_empty()
     }
 
     pub(super) fn put(&self, entry: Entry) {
-        self.0.overlay.write().unwrap_or_else(PoisonError::into_inner).insert(entry.key.clone(), entry);
+        self.state.overlay.write().unwrap_or_else(PoisonError::into_inner).insert(entry.key.clone(), entry);
     }
 
     /// All entries in a range as the store had them, hidden keys included.
     pub(super) async fn entries(&self, range: &KeyRange) -> Result<Vec<Entry>> {
-        Ok(self.0.stored(range).await?.into_values().collect())
+        Ok(self.state.stored(range).await?.into_values().collect())
     }
 }
 
@@ -145,6 +181,10 @@ fn pinned(scan: &Scan, pin: &Pin) -> Scan {
     Scan { read: Read { at: Some(pin.revision), ..Read::default() }, ..scan.clone() }
 }
 
+pub(super) fn outside() -> Error {
+    Error::invalid("this lies outside the snapshot's prefixes; add its directory to them, or use the store itself")
+}
+
 pub(super) fn read_only() -> Error {
     Error::new(ErrorKind::ReadOnly, "a snapshot cannot be changed but by snap_put; write to the store itself")
 }
@@ -153,15 +193,15 @@ pub(super) fn read_only() -> Error {
 impl Backend for Frozen {
     fn capabilities(&self) -> Capabilities {
         let reads = Capabilities::ORDERED_UPDATES | Capabilities::ATOMIC_LIST | Capabilities::LINEARIZABLE_READS;
-        self.0.capabilities & (reads | Capabilities::KEY_VERSION)
+        self.state.capabilities & (reads | Capabilities::KEY_VERSION)
     }
 
     fn limits(&self) -> Limits {
-        self.0.limits.clone()
+        self.state.limits.clone()
     }
 
     async fn get(&self, key: &Key, _read: &Read) -> Result<Fetched> {
-        let state = &self.0;
+        let state = &self.state;
         let overlaid = state.overlay().get(key).cloned();
         let entry = match &state.base {
             _ if overlaid.is_some() => overlaid,
@@ -175,17 +215,23 @@ impl Backend for Frozen {
                 backend.get(key, &read).await?.entry
             }
         };
+        if entry.is_none() && !within(&self.known, key) {
+            return Err(outside());
+        }
         Ok(Fetched { entry, revision: state.revision })
     }
 
     fn list(&self, range: &KeyRange, scan: &Scan) -> BoxStream<'static, Result<Page>> {
-        if let Base::Pinned { backend, pin } = &self.0.base
-            && self.0.ranges.iter().any(|outer| range.is_inside(outer))
-            && self.0.overlay().is_empty()
+        if self.misses(range) {
+            return Box::pin(stream::iter([Err(outside())]));
+        }
+        if let Base::Pinned { backend, pin } = &self.state.base
+            && self.state.ranges.iter().any(|outer| range.is_inside(outer))
+            && self.state.overlay().is_empty()
         {
             return backend.list(range, &pinned(scan, pin));
         }
-        let (state, range, scan) = (Arc::clone(&self.0), range.clone(), scan.clone());
+        let (state, range, scan) = (Arc::clone(&self.state), range.clone(), scan.clone());
         let pages = async move {
             let mut entries: Vec<Entry> = state.collect(&range).await?.into_values().collect();
             if scan.reverse {
@@ -201,7 +247,7 @@ impl Backend for Frozen {
     /// Accepts only batches without writes. Their guards always hold, because a snapshot's entries cannot change.
     async fn commit(&self, batch: &Batch) -> Result<Outcome> {
         match batch.ops.is_empty() {
-            true => Ok(Outcome::Committed { revision: self.0.revision, results: Vec::new() }),
+            true => Ok(Outcome::Committed { revision: self.state.revision, results: Vec::new() }),
             false => Err(read_only()),
         }
     }

@@ -6,12 +6,13 @@ use std::sync::{Arc, OnceLock};
 use futures_util::StreamExt;
 
 use super::core::Core;
+use super::keys::ListedNames;
 use crate::types::GoStore;
 use crate::{Capabilities, Entry, KeyRange, KvPair, Operation, Read, Result, Revision, Scan, SnapshotOptions, Target};
 
 mod frozen;
 
-use frozen::{Base, Frozen, cover_of, read_only, within, without_overlaps};
+use frozen::{Base, Frozen, cover_of, outside, read_only, within, without_overlaps};
 
 /// The page size in bytes for copying the store. Pages are large because the whole copy is in memory anyway, and some
 /// stores recount the rest of the range for each page. etcd returns 16,000 keys in one page.
@@ -20,7 +21,8 @@ const COPIED_PAGE: usize = 16 << 20;
 /// A read-only [`Kvdb`](crate::Kvdb) that shows the store as it was at one revision.
 ///
 /// Under the prefixes you requested, a snapshot includes every write up to that revision and none after it, so repeated
-/// reads return the same result.
+/// reads return the same result. A read outside those prefixes fails with `InvalidArgument`. A wider list, such as
+/// `list("")`, returns the keys that the snapshot has.
 ///
 /// If the store can pin its history, taking a snapshot is almost free. Such a snapshot retains that history until it is
 /// dropped, and stops working when the store's handle is closed. On other stores, a snapshot is an in-memory copy.
@@ -68,9 +70,17 @@ impl Snapshot {
         &self.later_reads
     }
 
-    /// Makes [`Snapshot::snap_put`] store keys as portworx/kvdb does.
-    pub(crate) fn with_go_keys(self) -> Self {
-        Self { go_store: GoStore::of(self.store.name), ..self }
+    /// Makes the snapshot behave like one of portworx/kvdb: [`Snapshot::snap_put`] stores keys in that library's format,
+    /// and keys outside the prefixes are absent.
+    pub(crate) fn like_portworx(mut self) -> Self {
+        self.frozen.answer_for_all_keys();
+        Self { go_store: GoStore::of(self.store.name), core: Arc::default(), ..self }
+    }
+
+    /// Marks this snapshot as taken of `source`, so that it refuses the reads that `source` refuses.
+    pub(super) fn taken_of(mut self, source: &Self) -> Self {
+        self.frozen.narrow_to(&source.frozen);
+        self
     }
 
     pub(super) fn core(&self) -> &Arc<Core> {
@@ -118,6 +128,9 @@ impl Snapshot {
 
     /// Returns a range's entries as the store had them, including hidden keys, as the starting state for a watch.
     pub(crate) async fn entries(&self, range: &KeyRange) -> Result<Vec<Entry>> {
+        if !self.frozen.covers(range) {
+            return Err(outside());
+        }
         self.frozen.entries(range).await
     }
 }
@@ -153,6 +166,13 @@ impl Core {
             Some(pin) => (pin.revision, Base::Pinned { backend: Arc::clone(&self.backend), pin }),
             None => {
                 let copied = self.copy(&ranges, &options).await?;
+                if let Some(listings) = &self.listings {
+                    for range in &ranges {
+                        let mut names = ListedNames::new(range.clone());
+                        names.add_entries(copied.entries.iter().filter(|entry| range.contains(entry.key.as_bytes())));
+                        listings.remember(names, copied.revision);
+                    }
+                }
                 later_reads = copied.later_reads;
                 (copied.revision, Base::Copied(copied.entries))
             }

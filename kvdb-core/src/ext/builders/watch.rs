@@ -86,8 +86,7 @@ impl<'a, K: Kvdb + ?Sized> WatchBuilder<'a, K> {
     ///
     /// The snapshot must come from the same store and domain.
     ///
-    /// On Consul and ZooKeeper, watch only keys that the snapshot covers. Outside the snapshot, the watch reports
-    /// existing keys as newly created and misses earlier deletions.
+    /// On Consul and ZooKeeper, the watch fails with `InvalidArgument` unless the snapshot covers all of its keys.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {

@@ -80,6 +80,15 @@ impl<'a> Calendar<'a> {
         }
     }
 
+    /// Returns when the first period begins that does not begin before `time`.
+    pub(super) fn not_before(&self, time: Duration) -> Result<Option<Duration>> {
+        let before = time.saturating_sub(Duration::from_nanos(1));
+        match self {
+            Self::Every { .. } => self.after(before.as_secs()),
+            Self::Ticks(ticks) => ticks.after(before),
+        }
+    }
+
     /// Returns the period that contains `now`. `due` must come from [`Self::after`] or [`Self::first`], and must not be
     /// after `now`.
     pub(super) fn current(&self, due: Duration, now: Duration) -> Result<Period> {

@@ -289,7 +289,7 @@ impl Once {
     /// # Errors
     /// If `work` fails, returns its error, which can be your own error type. Returns `LockLost` if the lock was lost
     /// before the record was written, and `Modified` if another writer recorded this number or a higher one while the
-    /// work was running.
+    /// work was running. Returns `InvalidArgument` if an election has the job's name.
     ///
     /// If you have set a [`wait`](Self::wait) limit and it runs out, the error depends on the cause:
     ///
@@ -465,7 +465,14 @@ impl Once {
 
     fn lock_options(&self, began: Instant) -> LockOptions {
         let wait = Some(self.wait.saturating_sub(began.elapsed()));
-        LockOptions { id: Some(self.id.clone()), wait, ttl: self.ttl, reports_recovery: true, ..LockOptions::default() }
+        LockOptions {
+            id: Some(self.id.clone()),
+            wait,
+            ttl: self.ttl,
+            reports_recovery: true,
+            fails_behind_election: true,
+            ..LockOptions::default()
+        }
     }
 
     fn record(&self, number: u64, token: u64, next: Option<Duration>) -> Result<TxnOp> {

@@ -52,6 +52,8 @@ impl Once {
     /// Shifts the start of each period by `offset`, in whole seconds.
     ///
     /// For example, a daily job with an offset of two hours runs at 02:00 UTC.
+    ///
+    /// Changing the offset doesn't repeat a run. The next one begins at least half a period after the last one.
     #[must_use]
     pub const fn offset(mut self, offset: Duration) -> Self {
         self.offset = offset;
@@ -98,9 +100,9 @@ impl Once {
     /// replica is idle, it reads the record once a minute so that it notices a [`reset`](Self::reset).
     ///
     /// # Errors
-    /// Returns an error at startup if the configuration is invalid. Returns `InvalidArgument` if the schedule keeps
-    /// returning ticks that aren't after its argument, even for arguments up to two hours later. Otherwise, once
-    /// running, it fails only on unrecoverable errors (see [contract 13.31](crate::contract#13.31)).
+    /// Returns an error at startup if the configuration is invalid. Returns `InvalidArgument` if an election has the
+    /// job's name, or if the schedule keeps returning ticks that aren't after its argument, even for arguments up to two
+    /// hours later. Otherwise, once running, it fails only on unrecoverable errors (see [contract 13.31](crate::contract#13.31)).
     ///
     /// # Cancel safety
     /// Dropping the future cancels the work without giving it time to drain.

@@ -58,9 +58,7 @@ impl Timetable<'_> {
     /// Returns this replica's next tick if it is earlier than the tick that the record expects. Unless the record is
     /// corrected, a replica that starts after the earlier tick would skip it.
     pub(super) fn earlier_tick(&self) -> Result<Option<Duration>> {
-        let (Calendar::Ticks(_), Some(Done { next: Some(expected), .. })) = (&self.calendar, self.done) else {
-            return Ok(None);
-        };
+        let Some(Done { next: Some(expected), .. }) = self.done else { return Ok(None) };
         Ok(self.due()?.filter(|due| due.as_secs() < expected.as_secs()))
     }
 
@@ -86,12 +84,25 @@ impl Timetable<'_> {
     /// Skips ticks that precede both the expected tick and this replica's start. They were not missed: they exist only
     /// because a deploy has changed the schedule.
     fn without_moved_ticks(&self, due: Option<Duration>, expected: Option<Duration>) -> Result<Option<Duration>> {
-        let (Calendar::Ticks(_), Some(tick), Some(expected)) = (&self.calendar, due, expected) else { return Ok(due) };
-        let earliest = Duration::from_secs(expected.as_secs()).min(self.started);
+        let (Some(tick), Some(expected)) = (due, expected) else { return Ok(due) };
+        let earliest = Duration::from_secs(expected.as_secs()).min(self.started).max(self.end_of_repeats(expected));
         if tick >= earliest {
             return Ok(due);
         }
-        self.calendar.first(earliest.saturating_sub(Duration::from_nanos(1)))
+        self.calendar.not_before(earliest)
+    }
+
+    /// If only the offset of a fixed period has changed, a tick in the first half of the period that is done would
+    /// repeat that run. Returns the end of that half, or zero in any other case.
+    fn end_of_repeats(&self, expected: Duration) -> Duration {
+        match (&self.calendar, self.done) {
+            (&Calendar::Every { period, .. }, Some(done))
+                if done.number.checked_add(period) == Some(expected.as_secs()) =>
+            {
+                Duration::from_secs(done.number + period / 2)
+            }
+            _ => Duration::ZERO,
+        }
     }
 }
 

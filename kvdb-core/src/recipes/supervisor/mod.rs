@@ -273,6 +273,8 @@ impl<'a> Supervisor<'a> {
         if self.logged_at.lock().take_if(|at| at.elapsed() >= RetryDelay::DEFAULT.first).is_some() {
             tracing::info!(event = "work_resumed", name = self.name, "the store accepts calls again");
         }
+        // Declared first, so that it outlives the work.
+        let _working = self.kv.engine().begin_work();
         let tenure = ownership.tenure();
         let mut work = pin!(self.turns.run(&tenure, work));
         // Check ownership before each poll. After the process was suspended, the work can wake before the task that

@@ -1,12 +1,14 @@
 //! Tests the engine, which implements a handle's calls on top of a backend.
 
 mod close;
+mod close_during_work;
 mod cluster_faults;
 mod conditions;
 mod deadlines;
 mod decorator;
 mod fatal_callback;
 mod handle;
+mod json;
 mod locks;
 mod lost_locks;
 mod pairs;

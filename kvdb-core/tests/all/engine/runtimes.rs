@@ -1,14 +1,16 @@
 //! Tests a handle whose Tokio runtime has shut down or is idle.
 
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use futures_util::future::Either;
-use kvdb_core::LockGuard;
+use kvdb_core::backend::decorator::Decorator;
 use kvdb_core::prelude::*;
+use kvdb_core::{AtOnce, Backend, Fetched, Key, LockGuard, Read};
 use kvdb_testsuite::decorate::Fault;
 use tokio::runtime::{Builder, Runtime};
 
-use crate::common::{ANY, Plan, lacking, soon};
+use crate::common::{ANY, Plan, lacking, open, soon};
 
 fn runtime() -> Runtime {
     Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap()
@@ -104,4 +106,41 @@ fn a_value_watch_on_memory_delivers_while_its_runtime_is_idle() {
                 .await;
         }
     });
+}
+
+/// A store whose reads stop in the middle of a poll, and then use a timer of the handle's runtime.
+#[derive(Debug)]
+struct Stalling {
+    inner: Arc<dyn Backend>,
+    has_stalled: mpsc::Sender<()>,
+}
+
+impl Decorator for Stalling {
+    fn inner(&self) -> &dyn Backend {
+        &*self.inner
+    }
+
+    fn at_once(&self) -> Option<&dyn AtOnce> {
+        None
+    }
+
+    async fn get(&self, key: &Key, read: &Read) -> Result<Fetched> {
+        self.has_stalled.send(()).unwrap();
+        // Long enough for the shutdown to finish unless it waits for this poll.
+        std::thread::sleep(Duration::from_millis(200));
+        tokio::time::sleep(Duration::from_secs(600)).await;
+        self.inner.get(key, read).await
+    }
+}
+
+#[test]
+fn a_call_that_is_being_polled_while_its_runtime_shuts_down_returns_closed() {
+    let first = runtime();
+    let (has_stalled, stalled) = mpsc::channel();
+    let backend = Arc::new(Stalling { inner: lacking(Capabilities::NATIVE_TXN), has_stalled });
+    let kv = first.block_on(async { open(backend, &Options::new().set("timeout", "600s")) });
+    let call = std::thread::spawn(move || runtime().block_on(async { kv.get("a").await }));
+    stalled.recv().unwrap();
+    drop(first);
+    assert_eq!(call.join().unwrap().unwrap_err(), ErrorKind::Closed);
 }

@@ -5,15 +5,13 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use kvdb_core::prelude::*;
 use kvdb_core::recipes::{
-    Condition, Membership, PersistentLeaseOptions, PersistentState, Replay, UpdatesCollector, call_back,
-    wait_for_within, watch_prefix,
+    Condition, Membership, PersistentLeaseOptions, PersistentState, Replay, UpdatesCollector, wait_for_within,
+    watch_prefix,
 };
 use kvdb_core::{Options, Revision};
-use kvdb_sim::{Profile, Sim};
-use kvdb_test_helpers::warnings;
 use tokio::time::sleep;
 
-use crate::common::{next, simulated, soon, store};
+use crate::common::{simulated, soon, store};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -48,22 +46,6 @@ async fn replays_that_continue_after_the_returned_revision_lose_nothing() {
         soon("the replay", replays).await;
         assert_eq!(count, 100);
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_callback_that_has_missed_deletions_continues_with_a_warning() {
-    warnings::collect();
-    let sim = Sim::like(Profile::Consul);
-    let kv = sim.client("a").unwrap();
-    let saved = kv.put("d/gone", "").await.unwrap().modified_index;
-    kv.delete("d/gone").await.unwrap();
-    let (send, mut keys) = tokio::sync::mpsc::unbounded_channel();
-    let watch = kv.watch_tree("d").after(saved).await.unwrap();
-    let _watch = call_back(watch, move |change| change.map(|pair| send.send(pair.key).unwrap())).unwrap();
-    sleep(SECOND).await;
-    kv.put("d/new", "").await.unwrap();
-    assert_eq!(next(&mut keys).await, "d/new");
-    assert_eq!(warnings::take(&["deletions"]), 1);
 }
 
 #[tokio::test(start_paused = true)]

@@ -62,9 +62,10 @@ pub(super) async fn inconsistent(ctx: Ctx) -> Proof {
     let snapshot = kv.snapshot_opts(&["w/a", "w/b"], options).await?;
     ensure_eq!(snapshot.list("w").names().await?, ["w/a/old", "w/b/early"]);
 
-    let mut watch = kv.watch_tree("w").from(&snapshot).await?;
+    let mut first_read = kv.watch_tree("w/a").from(&snapshot).await?;
+    let mut watch = kv.watch_tree("w/b").from(&snapshot).await?;
     writer.put("w/b/early", "2").await?;
-    let late = expect_next_key(&mut watch, "w/a/late").await?;
+    let late = expect_next_key(&mut first_read, "w/a/late").await?;
     ensure!(snapshot.revision() < late.modified_index, "the snapshot lacks a write at or below its revision");
     ensure_eq!(next_pair(&mut watch).await?.value, "2", "a write that the snapshot has is not repeated");
     Ok(())

@@ -1,6 +1,6 @@
 //! The steps about snapshots and dumps.
 
-use kvdb_core::KvdbExt;
+use kvdb_core::{ErrorKind, KvdbExt};
 
 use super::{Check, Run, Stop, pairs, same};
 use crate::property::model::Model;
@@ -30,6 +30,11 @@ impl Run<'_> {
                 self.listed(&listed, &expected)?;
                 same!(snapshot.count(prefix).await?, expected.len() as u64, "count of a snapshot of {prefix:?}");
                 for key in crate::property::step::KEYS {
+                    if !key.starts_with(&Model::start(prefix)) {
+                        let read = snapshot.get(key).await.map_err(|error| error.kind().clone());
+                        same!(read, Err(ErrorKind::InvalidArgument), "{key} in a snapshot of {prefix:?}");
+                        continue;
+                    }
                     let known = expected.iter().find(|(name, _)| name == key).map(|(_, known)| known.clone());
                     let found = snapshot.get(key).await?;
                     self.got(found, key, known)?;

@@ -11,7 +11,8 @@ use crate::engine::core::key_inside;
 use crate::engine::deadline::Deadline;
 use crate::engine::feed::{ResumingFeed, Watch, WatchOptions, WatchStart, Watches};
 use crate::{
-    Capabilities, ErrorKind, Event, OnGap, Operation, Read, Result, Revision, Scan, Snapshot, Target, WatchSpec,
+    Capabilities, ErrorKind, Event, KvAction, KvPair, OnGap, Operation, Page, Read, Result, Revision, Scan, Snapshot,
+    Target, WatchSpec,
 };
 
 impl Watches {
@@ -57,13 +58,14 @@ impl Watches {
             known: (on_gap == OnGap::Resync || !ordered).then(|| Known::new(options.previous)),
             queue: VecDeque::new(),
         };
+        let mut missed_deletions = None;
         match options.start {
             WatchStart::Now => {
                 // A new feed starts after all earlier writes, unless a lagging cluster member opened it.
                 let is_current = is_new && reader.delivered >= before;
                 reader.start_now(is_current, &mut deadline).await?;
             }
-            WatchStart::After(revision) => reader.start_after(revision, &mut deadline).await?,
+            WatchStart::After(revision) => missed_deletions = reader.start_after(revision, &mut deadline).await?,
             WatchStart::Current => reader.list(Closing::Synced, &deadline).await?,
             WatchStart::Snapshot(snapshot) => reader.start_from(&snapshot, &mut deadline).await?,
         }
@@ -77,7 +79,9 @@ impl Watches {
             }
         });
         // Fused, because users may poll it again after its end.
-        Ok(Watch::new(Box::pin(events.fuse()), revision))
+        let mut watch = Watch::new(Box::pin(events.fuse()), revision);
+        watch.missed_deletions = missed_deletions;
+        Ok(watch)
     }
 }
 
@@ -94,7 +98,8 @@ impl Reader {
         Ok(())
     }
 
-    async fn start_after(&mut self, revision: Revision, deadline: &mut Deadline) -> Result<()> {
+    /// Starts after a revision. If its history is gone, returns the deletions since then, provided that they are known.
+    async fn start_after(&mut self, revision: Revision, deadline: &mut Deadline) -> Result<Option<Vec<KvPair>>> {
         // A store without history opens the feed only if nothing has changed since `revision`. If opening succeeds, the
         // state that we read here is therefore still current.
         if self.known.is_some() && !self.has_history {
@@ -113,27 +118,46 @@ impl Reader {
         match opened {
             Ok(feed) => {
                 self.own = Some(feed);
-                Ok(())
+                Ok(None)
             }
             Err(error) if matches!(error.kind(), ErrorKind::Compacted { .. }) && self.on_gap == OnGap::Resync => {
                 self.delivered = position;
                 self.known = Some(Known::new(self.previous));
-                self.list(Closing::Resynced, deadline).await
+                self.start_after_gap(revision, deadline).await
             }
             // As with etcd, the watch waits until the store has reached the revision.
             Err(error) if matches!(error.kind(), ErrorKind::FutureRevision { .. }) => {
                 (self.begins, self.delivered) = (revision, position);
-                self.start_now(false, deadline).await
+                self.start_now(false, deadline).await.map(|()| None)
             }
             Err(error) => Err(error),
         }
+    }
+
+    /// Delivers the current state, and returns the deletions since `index` if it can tell which they are.
+    async fn start_after_gap(&mut self, index: Revision, deadline: &Deadline) -> Result<Option<Vec<KvPair>>> {
+        let core = Arc::clone(&self.watches.core);
+        let listed = core.listings.as_ref().and_then(|listings| listings.names_at(&self.range, index));
+        if listed.is_none() && self.range.as_single().is_none() {
+            return self.list(Closing::Resynced, deadline).await.map(|()| None);
+        }
+        let (entries, revision) = core.present(&self.range, deadline.renewed()).await?;
+        // If a single key exists, its last change was not a deletion.
+        let listed = listed.or_else(|| (!entries.is_empty()).then(Vec::new));
+        let deletions = listed.map(|names| {
+            let gone = names.iter().filter(|name| entries.binary_search_by(|entry| entry.key.cmp(name)).is_err());
+            gone.filter_map(|name| core.deleted_pair(name, None, revision, KvAction::Delete)).collect()
+        });
+        self.deliver_page(Page { entries, revision, ..Page::default() });
+        self.queue.push_back(Closing::Resynced.event(self.delivered));
+        Ok(deletions)
     }
 
     /// Starts at a snapshot. Replays the history if the store has one, and diffs against the snapshot otherwise.
     async fn start_from(&mut self, snapshot: &Snapshot, deadline: &mut Deadline) -> Result<()> {
         if self.has_history {
             self.in_snapshot = snapshot.later_reads().to_vec();
-            return self.start_after(snapshot.revision(), deadline).await;
+            return self.start_after(snapshot.revision(), deadline).await.map(drop);
         }
         let known = self.known.get_or_insert_with(|| Known::new(self.previous));
         snapshot.entries(&self.range).await?.iter().for_each(|entry| known.put(entry));

@@ -180,7 +180,7 @@ impl Request {
     /// Returns whether the only waiter is another replica of a periodic job. Standing by outside a longer queue could
     /// take forever.
     fn has_only_a_job(&self, attempt: &Attempt, queue: &Queue) -> bool {
-        matches!(&queue.waiters[..], [holder] if holder.key != attempt.keys.waiter && self.directory.is_job(holder))
+        matches!(&queue.waiters[..], [holder] if holder.key != attempt.keys.waiter && self.directory.has_purpose(holder, LockPurpose::Job))
     }
 
     /// Classifies a failed write, and forgets the claim if it was definitely not written.

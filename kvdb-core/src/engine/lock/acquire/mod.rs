@@ -65,6 +65,7 @@ pub(crate) struct Request {
     cancellation: Cancellation,
     reports_recovery: bool,
     stands_by: bool,
+    fails_behind_election: bool,
     interrupted: Signal,
 }
 
@@ -119,10 +120,11 @@ impl Locks {
             cancellation: options.cancellation,
             reports_recovery: options.reports_recovery,
             stands_by: options.stands_by && layout == LockLayout::Kvdb && reads_tail,
+            fails_behind_election: options.fails_behind_election,
             interrupted: options.interrupted,
         };
         let longest = WaiterKeys::new(request.directory.prefix(), &self.core.random.unique_id()).cancel;
-        self.core.check_put_size(&longest, &request.record)?;
+        self.core.check_put(&longest, &request.record)?;
         Ok(request)
     }
 }
@@ -222,6 +224,7 @@ impl Request {
             };
             let (View::Complete(queue) | View::Partial(_, queue)) = &view;
             ensure_queued(queue, &waiter.entry)?;
+            self.check_for_election(queue, &waiter.entry)?;
             let queue = match view {
                 View::Complete(queue) => queue,
                 View::Partial(tail, queue) => match tail.blockers(&queue, &self.directory, &waiter.entry, self.mode)? {
@@ -254,6 +257,17 @@ impl Request {
                 return Ok(Acquired::Deduced);
             }
         }
+    }
+
+    /// Fails if the waiter must not queue behind a candidate, who would keep the lock for as long as its process runs.
+    fn check_for_election(&self, queue: &Queue, waiter: &Entry) -> Result<()> {
+        let mut earlier = queue.waiters.iter().take_while(|other| other.key != waiter.key);
+        if self.fails_behind_election && earlier.any(|other| self.directory.has_purpose(other, LockPurpose::Election)) {
+            return Err(Error::invalid(
+                "an election has the same name, so its leader would block this job; rename the job",
+            ));
+        }
+        Ok(())
     }
 
     /// Reads the queue, or its tail.
@@ -294,6 +308,7 @@ impl Request {
             error
         })?;
         ensure_queued(&queue, &waiter.entry)?;
+        self.check_for_election(&queue, &waiter.entry)?;
         let queue = self.locks.settle_orphans(&self.directory, queue, &waiter.entry, limit).await?;
         match queue.position(&self.directory, &waiter.entry.key, self.mode)? {
             Position::Holder if self.layout == LockLayout::Portworx => self.create_portworx_key(waiter, false).await,
@@ -324,10 +339,14 @@ impl Request {
         };
         let mut pair = pair(entry.clone(), self.name, KvAction::Create, entry.modified);
         pair.ttl = Some(self.ttl);
+        let go_keys = self.locks.core.held_go_keys.as_ref().filter(|_| queue_key.is_some());
+        let go_key = go_keys.map(|keys| keys.insert(entry.key.clone()));
         let key = (entry.key, entry.modified);
         let mut held = Held::new(self.locks, key, queue_key, waiter.session, pair, self.hold, is_deduced);
         held.purpose = self.purpose;
-        LockGuard::new(held, self.id)
+        let guard = LockGuard::new(held, self.id);
+        guard.keep(go_key);
+        guard
     }
 
     fn taken(&self, queue: &Queue) -> Error {
