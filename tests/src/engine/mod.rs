@@ -13,12 +13,15 @@ macro_rules! tests {
     };
 }
 
+mod absence;
 mod app_calls;
 mod calls;
 mod dumps;
+mod foreign_keys;
 mod lease_races;
 mod locks;
 mod mirror_ownership;
+mod mirror_writers;
 mod recipes;
 mod recovery;
 mod slashes;
@@ -86,6 +89,9 @@ pub(crate) fn tests(groups: &'static [RunsOn]) -> impl Iterator<Item = &'static 
         locks::TESTS,
         recovery::TESTS,
         mirror_ownership::TESTS,
+        mirror_writers::TESTS,
+        foreign_keys::TESTS,
+        absence::TESTS,
         dumps::TESTS,
         calls::TESTS,
         recipes::TESTS,
