@@ -240,7 +240,7 @@ fn a_long_wait_names_the_holder_once_and_a_standby_is_silent() {
         let mut leader = election.campaign("canary", ElectionOptions::new()).await?;
         leader.elected().await?;
         let _standby = election.campaign("", ElectionOptions::new()).await?;
-        assert!(timeout(200 * SECOND, Once::new(&scene.kv, "billing").run(1, forever)).await.is_err());
+        assert!(timeout(200 * SECOND, scene.kv.lock("billing").wait(300 * SECOND).run(forever)).await.is_err());
         assert_log(&["leader_elected", "WARN lock_wait billing holder=\"host-7\""]);
         Ok(())
     });
