@@ -177,7 +177,8 @@ pub use crate::{Version, instance, set_instance, version};
 /// You can collect `options` from a map that uses either the Go library's option names or kvdb's.
 ///
 /// On etcd and Consul, `lock_layout` defaults to `portworx`, so that locks exclude Go processes too. Such a lock takes
-/// the Go library's key. If your data uses the same key, the lock or the put fails, and you need `lock_layout=kvdb`.
+/// the Go library's key. Lists show that key while the lock is held. If your data uses the same key, the lock or the
+/// call on that key fails, and you need `lock_layout=kvdb`.
 ///
 /// # Errors
 /// Returns the same errors as [`crate::new`].

@@ -240,9 +240,17 @@ impl Core {
         check_key_size(key, &self.backend.limits())
     }
 
+    /// Fails if a read or a deletion names the Go library's key of a lock that this handle holds, by a default layout.
+    pub(crate) fn check_go_keys(&self, operation: Operation, target: Target<'_>) -> Result<()> {
+        let Some(held) = &self.held_go_keys else { return Ok(()) };
+        // The call itself reports an invalid name.
+        let Ok(range) = self.domain.range(target) else { return Ok(()) };
+        held.check(&range).map_err(|error| self.explain(operation, target.name(), error))
+    }
+
     pub(crate) fn check_put(&self, key: &Key, value: &Bytes) -> Result<()> {
         if let Some(held) = &self.held_go_keys {
-            held.check_put(key)?;
+            held.check(&KeyRange::single(key.clone()))?;
         }
         check_put_size(key, value, &self.backend.limits())
     }

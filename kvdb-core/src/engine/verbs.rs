@@ -42,6 +42,9 @@ impl Kvdb for Engine {
         's: 'f,
         'k: 'f,
     {
+        if let Err(error) = self.core.check_go_keys(Operation::Get, Target::Key(key)) {
+            return Box::pin(std::future::ready(Err(error)));
+        }
         Box::pin(GetCall::new(&self.core, key, options))
     }
 
@@ -62,6 +65,7 @@ impl Kvdb for Engine {
 
     async fn delete_opts(&self, target: Target<'_>, options: DeleteOptions) -> Result<Deleted> {
         let operation = options.operation(target);
+        self.core.check_go_keys(operation, target)?;
         match target {
             Target::Key(key) => self.core.call(operation, key, options.timeout, self.core.delete(key, options)).await,
             _ => {
@@ -71,6 +75,11 @@ impl Kvdb for Engine {
     }
 
     async fn txn_opts(&self, txn: Txn, options: CallOptions) -> Result<TxnReply> {
+        for op in txn.then.iter().chain(&txn.otherwise) {
+            if let TxnOp::Get { key } | TxnOp::Delete { key } = op {
+                self.core.check_go_keys(Operation::Txn, Target::Key(key))?;
+            }
+        }
         self.core.call(Operation::Txn, "", options.timeout, self.leases.txn(txn, options)).await
     }
 

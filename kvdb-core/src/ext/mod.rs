@@ -775,7 +775,7 @@ pub trait KvdbExt: Kvdb {
     /// Writes `pair.value` if the conditions given by `flags` and `previous` hold, as in portworx/kvdb.
     ///
     /// If `KvFlags::TTL` is set, the key expires after `pair.ttl`, or stays on `pair.lease` if the pair has no TTL.
-    /// Otherwise, it never expires. In new code, use [`if_unchanged`](Put::if_unchanged).
+    /// That fails with `LeaseNotFound` if the lease has ended. Without the flag, the key never expires. In new code, use [`if_unchanged`](Put::if_unchanged).
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {

@@ -36,7 +36,8 @@ use crate::{Error, ErrorKind, Event, KvPair, Operation, Result, Revision, Watch}
 ///
 /// Consul and ZooKeeper keep no history. If a watch there starts `after` an index and anything has changed since, the
 /// callback receives every existing key, and then the deletions since the listing that the index came from. If this
-/// handle made no such listing, the deletions are unknown, and the watch ends with `Compacted`.
+/// handle made no such listing, the deletions are unknown, and the watch ends with `Compacted`. So does a watch on
+/// any store that starts after a compacted revision with `OnGap::Resync`.
 ///
 /// # Errors
 /// Returns `InvalidArgument` if called outside a tokio runtime.

@@ -1,7 +1,9 @@
 //! Encodes values as JSON.
 //!
-//! JSON has no NaN and no infinity. `serde_json` writes `null` in their place, which it cannot read back as a number.
-//! So a value whose JSON contains `null` is visited a second time, to look for such numbers.
+//! JSON has no NaN and no infinity. `serde_json` writes `null` in their place, which it cannot read back as a number, and
+//! has no option to refuse them. So [`Finite`] wraps the value, the serializer, and each of their parts in turn.
+
+use std::fmt::Display;
 
 use bytes::Bytes;
 use serde::ser::{self, Error as _, Serialize, Serializer};
@@ -12,105 +14,117 @@ use super::{Error, ErrorKind, Result};
 pub(crate) fn to_json<T: Serialize + ?Sized>(value: &T) -> Result<Bytes> {
     let invalid =
         |source| Error::new(ErrorKind::Serialization, "the value cannot be written as JSON").with_source(source);
-    let json = serde_json::to_string(value).map_err(invalid)?;
-    if json.contains("null") {
-        value.serialize(FiniteNumbers).map_err(invalid)?;
-    }
-    Ok(json.into())
+    serde_json::to_vec(&Finite(value)).map(Bytes::from).map_err(invalid)
 }
 
-/// A serializer that writes nothing, and fails at the first number that is not finite.
-struct FiniteNumbers;
+/// Behaves like what it wraps, but fails at the first number that is not finite.
+struct Finite<T>(T);
 
-type Checked<T = ()> = serde_json::Result<T>;
+impl<T: Serialize + ?Sized> Serialize for Finite<&T> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.0.serialize(Finite(serializer))
+    }
+}
 
-/// Defines methods of `Serializer` that have nothing to check.
-macro_rules! accept {
-    ($result:ty = $value:expr; $($method:ident($($argument:ty),*))*) => {$(
-        fn $method(self, $(_: $argument),*) -> Checked<$result> {
-            Ok($value)
+/// Defines methods of `Serializer` for values without parts.
+macro_rules! scalars {
+    ($($method:ident($($name:ident: $argument:ty),*))*) => {$(
+        fn $method(self, $($name: $argument),*) -> Result<S::Ok, S::Error> {
+            self.0.$method($($name),*)
         }
     )*};
 }
 
-/// Defines methods that check their last argument.
-macro_rules! descend {
-    ($receiver:ty; $($method:ident($($argument:ty),*))*) => {$(
-        fn $method<T: Serialize + ?Sized>(self: $receiver, $(_: $argument,)* value: &T) -> Checked {
-            value.serialize(FiniteNumbers)
+macro_rules! floats {
+    ($($method:ident($float:ty))*) => {$(
+        fn $method(self, number: $float) -> Result<S::Ok, S::Error> {
+            if !number.is_finite() {
+                let message = format!("JSON cannot represent the number {number}: store it as text, or use an `Option`");
+                return Err(S::Error::custom(message));
+            }
+            self.0.$method(number)
         }
     )*};
 }
 
-impl Serializer for FiniteNumbers {
-    type Ok = ();
-    type Error = serde_json::Error;
-    type SerializeSeq = Self;
-    type SerializeTuple = Self;
-    type SerializeTupleStruct = Self;
-    type SerializeTupleVariant = Self;
-    type SerializeMap = Self;
-    type SerializeStruct = Self;
-    type SerializeStructVariant = Self;
-
-    fn serialize_f32(self, number: f32) -> Checked {
-        self.serialize_f64(number.into())
-    }
-
-    fn serialize_f64(self, number: f64) -> Checked {
-        if number.is_finite() {
-            return Ok(());
+/// Defines methods whose last argument is a part of the value.
+macro_rules! parts {
+    ($receiver:ty => $result:ty; $($method:ident($($name:ident: $argument:ty),*))*) => {$(
+        fn $method<T: Serialize + ?Sized>(self: $receiver, $($name: $argument,)* part: &T) -> Result<$result, S::Error> {
+            self.0.$method($($name,)* &Finite(part))
         }
-        let message = format!("JSON cannot represent the number {number}: store it as text, or use an `Option`");
-        Err(serde_json::Error::custom(message))
+    )*};
+}
+
+/// Defines the methods that begin a compound value.
+macro_rules! beginnings {
+    ($($kind:ident = $method:ident($($name:ident: $argument:ty),*))*) => {$(
+        type $kind = Finite<S::$kind>;
+
+        fn $method(self, $($name: $argument),*) -> Result<Self::$kind, S::Error> {
+            self.0.$method($($name),*).map(Finite)
+        }
+    )*};
+}
+
+impl<S: Serializer> Serializer for Finite<S> {
+    type Ok = S::Ok;
+    type Error = S::Error;
+
+    floats! { serialize_f32(f32) serialize_f64(f64) }
+
+    scalars! {
+        serialize_bool(value: bool) serialize_char(value: char) serialize_str(value: &str) serialize_bytes(value: &[u8])
+        serialize_i8(value: i8) serialize_i16(value: i16) serialize_i32(value: i32) serialize_i64(value: i64)
+        serialize_u8(value: u8) serialize_u16(value: u16) serialize_u32(value: u32) serialize_u64(value: u64)
+        serialize_i128(value: i128) serialize_u128(value: u128)
+        serialize_none() serialize_unit() serialize_unit_struct(name: &'static str)
+        serialize_unit_variant(name: &'static str, index: u32, variant: &'static str)
     }
 
-    accept! {
-        () = ();
-        serialize_bool(bool) serialize_char(char) serialize_str(&str) serialize_bytes(&[u8])
-        serialize_i8(i8) serialize_i16(i16) serialize_i32(i32) serialize_i64(i64) serialize_i128(i128)
-        serialize_u8(u8) serialize_u16(u16) serialize_u32(u32) serialize_u64(u64) serialize_u128(u128)
-        serialize_none() serialize_unit() serialize_unit_struct(&'static str)
-        serialize_unit_variant(&'static str, u32, &'static str)
+    parts! {
+        Self => S::Ok;
+        serialize_some() serialize_newtype_struct(name: &'static str)
+        serialize_newtype_variant(name: &'static str, index: u32, variant: &'static str)
     }
 
-    accept! {
-        Self = Self;
-        serialize_seq(Option<usize>) serialize_map(Option<usize>)
-        serialize_tuple(usize) serialize_tuple_struct(&'static str, usize) serialize_struct(&'static str, usize)
-        serialize_tuple_variant(&'static str, u32, &'static str, usize)
-        serialize_struct_variant(&'static str, u32, &'static str, usize)
+    beginnings! {
+        SerializeSeq = serialize_seq(length: Option<usize>)
+        SerializeMap = serialize_map(length: Option<usize>)
+        SerializeTuple = serialize_tuple(length: usize)
+        SerializeTupleStruct = serialize_tuple_struct(name: &'static str, length: usize)
+        SerializeStruct = serialize_struct(name: &'static str, length: usize)
+        SerializeTupleVariant = serialize_tuple_variant(name: &'static str, index: u32, variant: &'static str, length: usize)
+        SerializeStructVariant = serialize_struct_variant(name: &'static str, index: u32, variant: &'static str, length: usize)
     }
 
-    descend! {
-        Self;
-        serialize_some() serialize_newtype_struct(&'static str)
-        serialize_newtype_variant(&'static str, u32, &'static str)
+    fn collect_str<T: Display + ?Sized>(self, value: &T) -> Result<S::Ok, S::Error> {
+        self.0.collect_str(value)
     }
 }
 
-/// Implements the traits with which serde visits the parts of a compound value.
-macro_rules! compound {
+/// Implements the traits with which serde writes the parts of a compound value.
+macro_rules! compounds {
     ($($kind:ident { $($methods:tt)* })*) => {$(
-        impl ser::$kind for FiniteNumbers {
-            type Ok = ();
-            type Error = serde_json::Error;
+        impl<S: ser::$kind> ser::$kind for Finite<S> {
+            type Ok = S::Ok;
+            type Error = S::Error;
 
-            descend! { &mut Self; $($methods)* }
+            parts! { &mut Self => (); $($methods)* }
 
-            fn end(self) -> Checked {
-                Ok(())
+            fn end(self) -> Result<S::Ok, S::Error> {
+                self.0.end()
             }
         }
     )*};
 }
 
-compound! {
+compounds! {
     SerializeSeq { serialize_element() }
     SerializeTuple { serialize_element() }
     SerializeTupleStruct { serialize_field() }
     SerializeTupleVariant { serialize_field() }
     SerializeMap { serialize_key() serialize_value() }
-    SerializeStruct { serialize_field(&'static str) }
-    SerializeStructVariant { serialize_field(&'static str) }
+    SerializeStruct { serialize_field(name: &'static str) }
+    SerializeStructVariant { serialize_field(name: &'static str) }
 }

@@ -119,6 +119,8 @@ async fn foreign_listing(ctx: Ctx) -> Proof {
     let index = other.list("d").listing().await?.revision;
     other.delete("d/gone").await?;
     other.put("d/kept", "2").await?;
+    // A later listing of this handle says nothing about that index.
+    kv.list("d").await?;
     let directory = Calls::of(kv.watch_tree("d").after(index).await?)?;
     let gone = Calls::of(kv.watch_key("d/gone").after(index).await?)?;
     let mut kept = Calls::of(kv.watch_key("d/kept").after(index).await?)?;
@@ -157,6 +159,7 @@ async fn after_enumerate(ctx: Ctx) -> Proof {
     };
     let kv = ctx.open().await?;
     let other = ctx.open().await?;
+    other.put_many((0..20).map(|number| (format!("d/.{number}"), "1"))).await?;
     let mut pairs = Vec::new();
     for key in ["d/gone", "d/kept"] {
         pairs.push(KvdbExt::put(&other, key, "1").await?);
@@ -165,10 +168,20 @@ async fn after_enumerate(ctx: Ctx) -> Proof {
     let unlisted = watch_tree(&other, pairs[1].modified_index).await?;
     let index = Go::enumerate(&kv, "d").await?.iter().map(|pair| pair.modified_index).max().unwrap_or_default();
     KvdbExt::delete(&other, "d/gone").await?;
+    // Later listings have the same index, and must not push out the first one.
+    for number in 0..20 {
+        KvdbExt::delete(&other, &format!("d/.{number}")).await?;
+        Go::enumerate(&kv, "d").await?;
+    }
     let listed = watch_tree(&kv, index).await?;
     for mut calls in [listed, unlisted] {
-        let change = soon("the deletion", calls.received.recv()).await?.transpose()?;
-        ensure_eq!(change.map(|pair| (pair.key, pair.action)), Some(("d/gone".to_owned(), KvAction::Delete)));
+        let mut deleted = BTreeSet::new();
+        while deleted.len() < 21 {
+            let change = soon("a deletion", calls.received.recv()).await?.transpose()?;
+            ensure!(change.as_ref().is_some_and(|pair| pair.action == KvAction::Delete), "{change:?}");
+            deleted.extend(change.map(|pair| pair.key));
+        }
+        ensure!(deleted.contains("d/gone"), "{deleted:?}");
     }
     Ok(())
 }

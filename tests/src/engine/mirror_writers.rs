@@ -19,6 +19,9 @@ tests! {
         "13.40 a mirror reports success only if the target has every key", needs(LEASES) => deleted_copy;
     }
     Simulator {
+        "13.40 a conflict ends when the source deletes its key", needs(LEASES) => past_conflict;
+        "13.40 an interrupted run with delete does not license the next run to delete", needs(LEASES) => aborted_delete;
+        "13.40 a deleted copy is written again while the source keeps changing", needs(LEASES) => changing_source;
         "13.40 a mirror that is stopped at any moment keeps its copies apart from other keys", needs(LEASES) => stopped;
         "13.40 a replica follows for long in a busy store, and spares a key among its copies", needs(LEASES) => busy_target;
         "13.40 two mirrors in opposite directions put no old value back", needs(LEASES) => opposite_mirrors;
@@ -84,6 +87,60 @@ async fn deleted_copy(ctx: Ctx) -> Proof {
     to.put("m/b", "theirs").await?;
     expect_kind(once(&from, &to).await, &ErrorKind::NotEmpty)?;
     ensure_eq!(contents(&to, "m").await?, ["m/a=1", "m/b=theirs"]);
+    Ok(())
+}
+
+async fn past_conflict(ctx: Ctx) -> Proof {
+    let from = kvdb::connect("mem:").await?;
+    let to = ctx.open().await?;
+    from.put("m/a", "1").await?;
+    once(&from, &to).await?;
+    to.put("m/k", "theirs").await?;
+    let follow = async || timeout(20 * SECOND, Mirror::new(&from, &to).prefix("m").run()).await;
+    from.put("m/k", "ours").await?;
+    ensure!(follow().await.is_ok_and(|ended| ended.is_err_and(|error| error == ErrorKind::NotEmpty)));
+    for number in 0..600 {
+        from.put(&format!("m/more/{number}"), "1").await?;
+    }
+    from.delete("m/k").await?;
+    let ended = follow().await;
+    ensure!(ended.is_err(), "{ended:?}");
+    ensure_eq!((to.count("m/more").await?, to.get("m/k").await?.is_some()), (600, true));
+    Ok(())
+}
+
+async fn aborted_delete(ctx: Ctx) -> Proof {
+    let from = kvdb::connect("mem:").await?;
+    let to = ctx.open().await?;
+    from.put_many((0..1200).map(|number| (format!("m/{number}"), "1"))).await?;
+    to.put("m/zz", "theirs").await?;
+    let (report, mut copied) = tokio::sync::watch::channel(0);
+    let mirror = Mirror::new(&from, &to).prefix("m").delete().once();
+    tokio::select! {
+        biased;
+        _ = copied.wait_for(|copied| *copied > 0) => {}
+        ended = mirror.on_progress(move |now| { report.send_replace(now.copied); }).run() => drop(ended?),
+    }
+    // An in-process store may have finished without yielding.
+    if to.get("m/zz").await?.is_some() {
+        expect_kind(once(&from, &to).await, &ErrorKind::NotEmpty)?;
+        ensure!(to.get("m/zz").await?.is_some());
+    } else {
+        ensure_eq!(to.count("m").await?, 1200);
+    }
+    Ok(())
+}
+
+async fn changing_source(ctx: Ctx) -> Proof {
+    let from = ctx.open_over(Options::new(), Identified).await?;
+    let to = kvdb::sim::Sim::like(kvdb::sim::Profile::Consul).client("target")?;
+    from.put("m/a", "1").await?;
+    from.put("m/hot", "1").await?;
+    once(&from, &to).await?;
+    to.delete("m/a").await?;
+    from.put("m/hot", "2").await?;
+    once(&from, &to).await?;
+    ensure_eq!(contents(&to, "m").await?, ["m/a=1", "m/hot=2"]);
     Ok(())
 }
 

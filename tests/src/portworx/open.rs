@@ -246,6 +246,9 @@ pub(super) async fn go_locks(store: Fixture) -> Proof {
     let [KVPair { key, .. }] = &keys[..] else { return Err(kvdb_testsuite::Failure::new(format_args!("{keys:?}"))) };
     let names_the_cure = |error: kvdb::Error| error == ErrIllegal && error.message().contains("lock_layout=kvdb");
     ensure!(kv.put(key, "data", 0).await.is_err_and(names_the_cure) && lock.is_held());
+    ensure!(kv.get(key).await.is_err_and(names_the_cure) && kv.delete(key).await.is_err_and(names_the_cure));
+    ensure!(kv.delete_tree("").await.is_err_and(names_the_cure) && lock.is_held());
+    kvdb::KvdbExt::lock(&kv, "readers").mode(kvdb::LockMode::Shared).await?.release().await?;
     kv.unlock(&lock).await?;
     kv.put(key, "data", 0).await?;
     ensure!(kv.lock("volume").await.is_err_and(names_the_cure));

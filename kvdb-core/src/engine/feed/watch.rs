@@ -72,6 +72,9 @@ pub struct Watch {
 
 impl Watch {
     /// Creates a watch from a stream of the events after `revision`. Use this when implementing a wrapper.
+    ///
+    /// The new watch knows nothing about the handle's listings, so after a gap, its
+    /// [callback](crate::recipes::call_back) always gets `Compacted`.
     #[must_use]
     pub fn new(events: BoxStream<'static, Result<Event>>, revision: Revision) -> Self {
         Self { events, revision, attached: Vec::new(), missed_deletions: None }

@@ -125,7 +125,9 @@ impl Core {
         let deadline = self.deadline(options.timeout);
         let per_page = deadline.renewed();
         let pages = self.raw_pages(&range, &scan, deadline);
-        let is_remembered = self.listings.is_some() && options.limit.is_none() && !options.count_only;
+        // Only kvdb's own recipes use listed bounds, and they start no callbacks.
+        let is_remembered =
+            self.listings.is_some() && options.limit.is_none() && !options.count_only && !options.has_listed_bounds;
         let names = is_remembered.then(|| ListedNames::new(range.clone()));
         let core = Arc::clone(self);
         let lister = Lister { core, pages, range, scan, per_page, at_once, returned: 0, hidden: 0, names };

@@ -4,12 +4,12 @@
 //! the store can only send its current keys. The remembered names show which keys were deleted.
 
 use std::collections::VecDeque;
-use std::ops::Bound;
+use std::ops::{Bound, RangeInclusive};
 
 use crate::types::Mutex;
 use crate::{Entry, Key, KeyRange, Page, Revision};
 
-/// The oldest listings are forgotten beyond these limits. The newest one is kept, whatever its size.
+/// The oldest listings are forgotten beyond these limits. Those of the newest state are kept, whatever their size.
 const MOST_LISTINGS: usize = 1024;
 const MOST_PER_RANGE: usize = 16;
 const MOST_BYTES: usize = 8 << 20;
@@ -53,6 +53,12 @@ impl ListedNames {
         self.lengths.iter().filter_map(move |length| rest.split_off(..*length))
     }
 
+    /// Returns whether a caller that uses the highest modification revision cannot tell two listings apart. The older one
+    /// then has all names of the newer one.
+    fn has_index_of(&self, other: &Self) -> bool {
+        self.range == other.range && self.newest == other.newest
+    }
+
     fn size(&self) -> usize {
         self.bytes.len() + size_of_val(self.lengths.as_slice())
     }
@@ -70,9 +76,8 @@ impl ListedNames {
 #[derive(Debug)]
 struct RememberedListing {
     names: ListedNames,
-    /// The indexes that a caller can have taken from this listing.
-    first_index: Revision,
-    last_index: Revision,
+    /// The revisions at which listings have returned these names.
+    revisions: RangeInclusive<Revision>,
 }
 
 /// The listings, oldest first.
@@ -83,31 +88,29 @@ impl RecentListings {
     /// Records a complete listing that was read at `revision`.
     pub(crate) fn remember(&self, names: ListedNames, revision: Revision) {
         let mut listings = self.0.lock();
-        let same_range = listings.iter().enumerate().filter(|(_, listing)| listing.names.range == names.range);
-        let same_range: Vec<usize> = same_range.map(|(place, _)| place).collect();
-        let mut first_index = names.newest.unwrap_or(revision);
-        let mut last_index = revision;
+        let mut revisions = revision..=revision;
         // A key can be created and deleted between two equal listings, but no caller has seen that key.
-        let equal = same_range.last().filter(|place| listings.get(**place).is_some_and(|last| last.names == names));
-        if let Some(equal) = equal.and_then(|place| listings.remove(*place)) {
-            first_index = first_index.min(equal.first_index);
-            last_index = last_index.max(equal.last_index);
-        } else if let Some(oldest) = same_range.first().filter(|_| same_range.len() >= MOST_PER_RANGE) {
-            listings.remove(*oldest);
+        let last = listings.iter().rposition(|listing| listing.names.range == names.range);
+        let equal = last.filter(|last| listings.get(*last).is_some_and(|last| last.names == names));
+        if let Some(equal) = equal.and_then(|equal| listings.remove(equal)) {
+            revisions = revision.min(*equal.revisions.start())..=revision.max(*equal.revisions.end());
         }
-        let mut bytes = names.size() + listings.iter().map(|listing| listing.names.size()).sum::<usize>();
-        while (bytes > MOST_BYTES || listings.len() >= MOST_LISTINGS)
-            && let Some(oldest) = listings.pop_front()
-        {
-            bytes -= oldest.names.size();
+        let is_same_range = |listing: &ListedNames| listing.range == names.range;
+        if listings.iter().filter(|listing| is_same_range(&listing.names)).count() >= MOST_PER_RANGE {
+            forget_oldest(&mut listings, &names, is_same_range);
         }
-        listings.push_back(RememberedListing { names, first_index, last_index });
+        let bytes = |listings: &VecDeque<RememberedListing>| listings.iter().map(|old| old.names.size()).sum::<usize>();
+        while (names.size() + bytes(&listings) > MOST_BYTES || listings.len() >= MOST_LISTINGS)
+            && forget_oldest(&mut listings, &names, |_| true)
+        {}
+        listings.push_back(RememberedListing { names, revisions });
     }
 
     /// Returns the sorted keys in `range` of all listings that `index` can come from, or `None` if there is none.
     pub(crate) fn names_at(&self, range: &KeyRange, index: Revision) -> Option<Vec<Key>> {
         let listings = self.0.lock();
-        let has_index = |listing: &&RememberedListing| (listing.first_index..=listing.last_index).contains(&index);
+        let has_index =
+            |listing: &&RememberedListing| listing.revisions.contains(&index) || listing.names.newest == Some(index);
         let mut serving = listings.iter().filter(has_index).filter(|listing| listing.names.serves(range)).peekable();
         serving.peek()?;
         let names = serving.flat_map(|listing| listing.names.names()).filter(|name| range.contains(name));
@@ -116,4 +119,23 @@ impl RecentListings {
         names.dedup();
         Some(names)
     }
+}
+
+/// Forgets the oldest listing that `may_go`, to make room for `new`. Returns `false` if there is none.
+///
+/// No listing may outlive the oldest one with the same highest modification revision, or it would answer for that index
+/// with too few names.
+fn forget_oldest(
+    listings: &mut VecDeque<RememberedListing>,
+    new: &ListedNames,
+    may_go: impl Fn(&ListedNames) -> bool,
+) -> bool {
+    let needed = listings.iter().position(|listing| listing.names.has_index_of(new));
+    let oldest =
+        listings.iter().enumerate().position(|(place, listing)| Some(place) != needed && may_go(&listing.names));
+    let Some(oldest) = oldest.and_then(|oldest| listings.remove(oldest)) else { return false };
+    if !oldest.names.has_index_of(new) {
+        listings.retain(|listing| !listing.names.has_index_of(&oldest.names));
+    }
+    true
 }

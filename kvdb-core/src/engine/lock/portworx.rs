@@ -5,9 +5,9 @@
 //! checks this key, because its owner excludes both kinds of process. The lock is lost if the key disappears.
 //!
 //! The key lies among the application's keys. If the application did not choose this layout, a clash with its data is
-//! refused at once: the lock would otherwise wait forever, or a put would end it.
+//! refused at once: the lock would otherwise wait forever, a write would end it, and a read would return its holder.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -19,29 +19,33 @@ use crate::engine::deadline::{Deadline, is_safe_to_repeat};
 use crate::key_text::short;
 use crate::types::{Attachment, Mutex};
 use crate::{
-    Batch, Entry, Error, ErrorKind, Guard, Key, LeaseId, LockHolder, LockLayout, Op, OpResult, Outcome, Result, Retry,
+    Batch, Entry, Error, ErrorKind, Guard, Key, KeyRange, LeaseId, LockHolder, LockLayout, Op, OpResult, Outcome,
+    Result, Retry,
 };
 
 /// The Go library's keys of the locks that a handle holds. An entry counts for as long as its attachment lives.
 #[derive(Debug, Default)]
-pub(crate) struct HeldGoKeys(Mutex<HashMap<Key, Weak<()>>>);
+pub(crate) struct HeldGoKeys(Mutex<BTreeMap<Key, Weak<()>>>);
 
 impl HeldGoKeys {
     pub(super) fn insert(&self, key: Key) -> Attachment {
         let is_held = Arc::new(());
         let mut keys = self.0.lock();
-        if keys.len() == keys.capacity() {
+        if keys.len().is_power_of_two() {
             keys.retain(|_, is_held| is_held.strong_count() > 0);
         }
         keys.insert(key, Arc::downgrade(&is_held));
         Box::new(is_held)
     }
 
-    pub(crate) fn check_put(&self, key: &Key) -> Result<()> {
-        match self.0.lock().get(key) {
-            Some(is_held) if is_held.strong_count() > 0 => Err(clash(key)),
-            _ => Ok(()),
+    /// Fails if the range contains the key of a held lock.
+    pub(crate) fn check(&self, range: &KeyRange) -> Result<()> {
+        if range.is_empty() {
+            return Ok(());
         }
+        let keys = self.0.lock();
+        let held = keys.range(range.clone()).find(|(_, is_held)| is_held.strong_count() > 0);
+        held.map_or(Ok(()), |(key, _)| Err(clash(key)))
     }
 }
 

@@ -229,7 +229,7 @@ impl Election {
                     lost.transpose()?;
                     continue;
                 }
-                done = lock.while_held(work(fence).into_future().instrument(self.span())) => done,
+                done = lock.while_held(async { work(fence).await }.instrument(self.span())) => done,
             };
             let Ok(done) = done else { continue };
             // Check leadership directly, because work that blocks the runtime also blocks the task that reports a loss.

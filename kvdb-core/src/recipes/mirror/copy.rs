@@ -57,7 +57,8 @@ impl Run {
         let revision = snapshot.as_ref().map_or(source.revision(), Snapshot::revision);
         let mut survey = Survey::default();
         // The folder key's copy lies outside the directory, so a target that trims is surveyed even if that is empty.
-        if !self.settings.delete && begun.is_none() && (self.route.target_trims() || present.peek().await?.is_some()) {
+        let needs_survey = begun.is_none() && (self.route.target_trims() || present.peek().await?.is_some());
+        if needs_survey && !self.settings.delete {
             survey = self.survey(target, snapshot.as_ref(), revision, expected).await.map_err(stop_for_source_error)?;
             self.refuse_damage(&survey, refusal, is_empty)?;
         }
@@ -72,7 +73,8 @@ impl Run {
         let mut position = match begun {
             Some(begun) => begun,
             None => {
-                let position = self.route.begin(self.progress.revision);
+                let mut position = self.route.begin(self.progress.revision);
+                position.unsurveyed = needs_survey && self.settings.delete;
                 // Save the position first, so that a restart resumes this copy rather than an older position.
                 target.adopt(&survey.foreign_revisions);
                 target.commit(&mut Batch::default(), &position).await?;
@@ -132,6 +134,7 @@ impl Run {
             position.copied = Some(key);
         }
         position.copied = None;
+        position.unsurveyed = false;
         position.newest = newest.as_ref().map(Witness::of_put).or(position.newest);
         self.write(target, batch, &position).await?;
         Ok((position, snapshot))
@@ -166,6 +169,7 @@ impl Run {
         if let Some(proof) = &survey.loss {
             return Err(Stop::Loss(proof.clone()));
         }
+        survey.refuse_unexplained_deletions()?;
         // The source had keys when the run began. It may have lost its data since.
         if is_source_empty { Err(Self::source_is_empty(&self.route.prefix).into()) } else { Ok(()) }
     }

@@ -10,7 +10,7 @@ use super::position::{Position, Witness};
 use super::run::{Run, Stop, stop_for_names_error, stop_for_source_error};
 use super::tail::Tail;
 use super::target::Target;
-use super::{MirrorReason, MirrorStage, loss};
+use super::{MirrorReason, MirrorStage, loss, two_way};
 use crate::{
     Capabilities, Error, ErrorKind, Handle, Kvdb, ListOptions, LockGuard, Result, Revision, Snapshot, WatchOptions,
     WatchStart,
@@ -92,7 +92,14 @@ impl Run {
                     kept = Instant::now();
                 }
                 // If a transaction is too large for one commit, only its last part changes the position.
-                self.write(target, part, &position).await?;
+                match self.write(target, part, &position).await {
+                    // The source may have changed or deleted the conflicting key since, which only a comparison shows.
+                    Err(Stop::Failed(error)) if error == ErrorKind::NotEmpty => {
+                        two_way::refuse(&self.route).await?;
+                        return Err(Stop::Compare(MirrorReason::TargetChanged));
+                    }
+                    written => written?,
+                }
             }
             self.progress.revision = reached;
             self.report();

@@ -12,7 +12,7 @@ use super::replay::Replay;
 use super::route::Route;
 use crate::backend::details;
 use crate::portworx::DetailedError;
-use crate::{Error, ErrorKind, Event, Kvdb as _, KvdbExt as _, Result, Revision};
+use crate::{Error, ErrorKind, Event, GetOptions, Kvdb as _, KvdbExt as _, Result, Revision};
 
 /// Whether the source still has the history that the mirror has copied.
 #[derive(Debug, PartialEq, Eq)]
@@ -32,13 +32,29 @@ pub(super) async fn examine(route: &Route, position: &Position) -> Result<Lineag
     let Some(newest) = &position.newest else { return Ok(Lineage::Unknown) };
     let is_same = match is_in_history(route, position, newest).await? {
         Some(is_same) => is_same,
-        None => match route.from.get(&newest.key).await? {
-            Some(pair) if pair.modified_index <= position.revision => Witness::of_put(&pair) == *newest,
-            // The key may have changed since the position.
-            _ => return Ok(Lineage::Unknown),
+        None => match is_in_state(route, position, newest).await? {
+            Some(is_same) => is_same,
+            None => return Ok(Lineage::Unknown),
         },
     };
     Ok(if is_same { Lineage::Same } else { Lineage::Lost(other_history(position.revision)) })
+}
+
+/// Returns whether the key of the change `newest` was as that change left it at the position's revision. Returns `None` if
+/// the source cannot tell.
+async fn is_in_state(route: &Route, position: &Position, newest: &Witness) -> Result<Option<bool>> {
+    if route.source_has_history() {
+        let then = GetOptions { at: Some(position.revision), ..GetOptions::default() };
+        match route.from.get_opts(&newest.key, then).await {
+            // Any other history may lack the key too.
+            Ok(None) if newest.value.is_none() => return Ok(None),
+            Ok(pair) => return Ok(Some(pair.as_ref().map(Witness::of_put).as_ref() == Some(newest))),
+            Err(error) if matches!(error.kind(), ErrorKind::Compacted { .. }) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    let unchanged = route.from.get(&newest.key).await?.filter(|pair| pair.modified_index <= position.revision);
+    Ok(unchanged.map(|pair| Witness::of_put(&pair) == *newest))
 }
 
 /// Returns whether the source's history has the change `newest`, and no later one that the position claims to cover.

@@ -46,6 +46,9 @@ pub(super) struct Position {
     /// The source's newest change up to `revision`. During a copy, it is the newest among the keys up to `copied`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) newest: Option<Witness>,
+    /// Whether a comparison that may delete is under way. Until it ends, `own` includes other writers' keys.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) unsurveyed: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -122,6 +125,7 @@ impl Position {
             intact: None,
             announced: None,
             newest: None,
+            unsurveyed: false,
         }
     }
 

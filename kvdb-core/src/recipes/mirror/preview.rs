@@ -116,10 +116,6 @@ impl<'a> MirrorPreview<'a> {
         self.names.silence();
     }
 
-    pub(super) const fn skips_leased(&self) -> bool {
-        self.leased.skips
-    }
-
     /// Returns the next change, or `None` once all keys have been compared.
     ///
     /// # Errors

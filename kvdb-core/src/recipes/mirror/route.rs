@@ -69,6 +69,7 @@ impl Route {
         let mut position = self.begin(stored.revision);
         position.copied.clone_from(&stored.copied);
         position.newest.clone_from(&stored.newest);
+        position.unsurveyed = stored.unsurveyed;
         position
     }
 
@@ -78,7 +79,7 @@ impl Route {
         let Some((kept, written)) = target.peek(&target.note_key(RECIPE, &self.prefix)?).await? else {
             return Ok(None);
         };
-        let Some(position) = self.position(&kept) else { return Ok(None) };
+        let Some(position) = self.position(&kept).filter(|position| !position.unsurveyed) else { return Ok(None) };
         Ok(Some(StoredPosition { ownership: Ownership::read(self, &position, written).await?, position }))
     }
 

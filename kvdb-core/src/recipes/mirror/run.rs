@@ -12,7 +12,7 @@ use super::loss::Lineage;
 use super::ownership::Copies;
 use super::position::Position;
 use super::route::{Route, StoredPosition};
-use super::survey::Expectation;
+use super::survey::{Expectation, MissingCopy};
 use super::target::Target;
 use super::{Mirror, MirrorProgress, MirrorReason, MirrorStage, OnProgress, Settings, loss, two_way};
 use crate::engine::for_recipes::Deadline;
@@ -209,7 +209,12 @@ impl Run {
         let expected = Expectation {
             is_exact: position.is_none() || self.pending_comparison == Some(MirrorReason::Asked),
             copied: complete.filter(|it| it.trim_slashes == Some(facts.target_trims)).map(|it| it.revision),
-            suspects_source: !self.is_source_confirmed && copies != Copies::Changed,
+            missing_copy: match copies {
+                _ if self.is_source_confirmed => MissingCopy::Deleted,
+                Copies::Intact => MissingCopy::Restored,
+                Copies::Unknown if !self.settings.compare => MissingCopy::Unclear,
+                Copies::Unknown | Copies::Changed => MissingCopy::Deleted,
+            },
         };
         let comparison = |reason| Comparison { reason, intact_at, begun: None, refusal: None, expected };
         let mut decision = decide(facts);

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use super::decision::COMPARE_ADVICE;
 use super::leased::is_leased;
 use super::preview::Difference;
 use super::{MirrorAction, MirrorPreview};
@@ -52,8 +53,19 @@ pub(super) struct Expectation {
     pub(super) is_exact: bool,
     /// The revision of the source up to which every change has been copied.
     pub(super) copied: Option<Revision>,
-    /// Whether a missing copy is a sign that the source was restored, rather than that another writer has deleted it.
-    pub(super) suspects_source: bool,
+    pub(super) missing_copy: MissingCopy,
+}
+
+/// What it means if the target lacks a key that the source claims to have had since before the position.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum MissingCopy {
+    /// Another writer has deleted the copy.
+    #[default]
+    Deleted,
+    /// The source was restored, because the target's history shows no such deletion.
+    Restored,
+    /// Either of the two. The mirror then deletes no copy until the user has checked.
+    Unclear,
 }
 
 #[derive(Debug, Default)]
@@ -67,6 +79,8 @@ pub(super) struct Survey {
     pub(super) is_incomplete: bool,
     /// A proof that the source has lost data.
     pub(super) loss: Option<String>,
+    /// A key whose copy is missing for an [unclear](MissingCopy::Unclear) reason.
+    unexplained: Option<String>,
 }
 
 impl Survey {
@@ -75,9 +89,7 @@ impl Survey {
         preview.silence();
         let mut survey = Self::default();
         while let Some(difference) = preview.next_difference().await? {
-            if survey.loss.is_none() {
-                survey.loss = expected.loss_in(&difference, preview.skips_leased());
-            }
+            survey.look_for_loss(&difference, expected);
             let Difference { change, target, .. } = difference;
             survey.is_incomplete |= change.action != MirrorAction::Delete;
             let Some(target) = target else { continue };
@@ -92,23 +104,33 @@ impl Survey {
         }
         Ok(survey)
     }
-}
 
-impl Expectation {
-    /// Returns a proof of loss if the source claims a write that the mirror would have copied.
-    fn loss_in(self, difference: &Difference, skips_leased: bool) -> Option<String> {
-        let copied = self.copied?;
-        let source = difference.source.as_ref()?;
-        // A skipped key keeps its creation revision when it becomes permanent.
-        let was_due = |pair: &KvPair| (if skips_leased { pair.modified_index } else { pair.created_index }) <= copied;
-        let name = || key_text::escape(&source.key);
-        match &difference.target {
-            Some(_) => (!difference.change.foreign && source.modified_index <= copied).then(|| {
-                format!("the source was restored or replaced: its `{}` is not the one that was copied", name())
-            }),
-            None => (self.suspects_source && !is_leased(source) && was_due(source)).then(|| {
-                format!("the source was restored or replaced, unless the copy of its old key `{}` was deleted", name())
-            }),
-        }
+    /// Notes if the source claims a write that the mirror would have copied.
+    fn look_for_loss(&mut self, difference: &Difference, expected: Expectation) {
+        let was_due = |source: &&KvPair| Some(source.modified_index) <= expected.copied;
+        let Some(source) = difference.source.as_ref().filter(was_due) else { return };
+        let name = key_text::escape(&source.key);
+        let proof = match (&difference.target, expected.missing_copy) {
+            (Some(_), _) if !difference.change.foreign => format!("its `{name}` is not the one that was copied"),
+            (None, _) if is_leased(source) => return,
+            (None, MissingCopy::Restored) => format!("its old key `{name}` was never copied"),
+            (None, MissingCopy::Unclear) => {
+                self.unexplained.get_or_insert_with(|| name.into_owned());
+                return;
+            }
+            (Some(_), _) | (None, MissingCopy::Deleted) => return,
+        };
+        self.loss.get_or_insert_with(|| format!("the source was restored or replaced: {proof}"));
+    }
+
+    /// Fails if copies would be deleted although the source may have been restored.
+    pub(super) fn refuse_unexplained_deletions(&self) -> Result<()> {
+        let Some(name) = self.unexplained.as_ref().filter(|_| self.all.deleted > 0) else { return Ok(()) };
+        let message = format!(
+            "the target lacks the source's old key `{name}`, so either its copy was deleted or the source was restored, and \
+             {}. The target may be the only copy, so {COMPARE_ADVICE}",
+            self.all.describe("keys")
+        );
+        Err(Error::new(ErrorKind::NotEmpty, message))
     }
 }

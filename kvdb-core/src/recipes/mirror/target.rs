@@ -18,7 +18,7 @@ use crate::{
     Precondition, PutOptions, Result, Revision, Txn, TxnOp, txn,
 };
 
-/// The most keys whose revisions are remembered. Forgetting one costs at most two requests.
+/// The most keys whose revisions are remembered. A forgotten key may have to be read again.
 const MOST_EXPECTED: usize = 1 << 15;
 
 /// The name of this recipe in the lock and in the key of the position.
@@ -40,6 +40,8 @@ pub(super) struct Target {
     skips_leased: bool,
     /// The revisions of recently read or written copies, by their names in the target. An absent key has zero.
     expected: HashMap<String, Revision>,
+    /// Whether the last keys that were read included one for which a condition fails unless its revision is known.
+    reads_first: bool,
 }
 
 impl Target {
@@ -59,6 +61,7 @@ impl Target {
             spares_others: !settings.delete,
             skips_leased: settings.skip_leased,
             expected: HashMap::new(),
+            reads_first: false,
         })
     }
 
@@ -80,11 +83,13 @@ impl Target {
         self.lock.written.max(self.kept.written)
     }
 
-    /// Reads the stored position. Returns `None` if there is none, or if it belongs to another source.
+    /// Reads the stored position. Returns `None` if there is none, if it belongs to another source, or if it takes other
+    /// writers' keys for copies while this mirror must spare them.
     pub(super) async fn read_position(&mut self) -> Result<Option<Position>> {
         let found = self.route.to.engine().peek(&self.kept.key).await?;
         self.kept.written = found.as_ref().map_or(Revision::ZERO, |(_, token)| *token);
         let position = found.and_then(|(value, _)| self.route.position(&value));
+        let position = position.filter(|position| !(position.unsurveyed && self.spares_others));
         self.ownership = match &position {
             Some(position) => Ownership::read(&self.route, position, self.kept.written).await?,
             None => Ownership::default(),
@@ -138,7 +143,10 @@ impl Target {
     pub(super) async fn commit(&mut self, batch: &mut Batch, position: &Position) -> Result<()> {
         let mut ops = batch.ops();
         let mut size = ops.len();
-        let mut has_reread = false;
+        let mut has_reread = self.reads_first && ops.iter().any(|op| self.expected(op.key()).is_none());
+        if has_reread {
+            self.skip_foreign_keys(&ops.clone(), &mut ops, batch).await?;
+        }
         loop {
             let part: Vec<TxnOp> = ops.iter().take(size).cloned().collect();
             let is_last = part.len() == ops.len();
@@ -149,9 +157,7 @@ impl Target {
                 (Ok(true), _) => drop(ops.drain(..part.len())),
                 (Ok(false), _) if has_reread => return Err(contention()),
                 (Ok(false), _) => {
-                    let skipped = self.reread(&part).await?;
-                    ops.retain(|op| !skipped.contains(op.key()));
-                    skipped.iter().for_each(|key| batch.skip(key));
+                    self.skip_foreign_keys(&part, &mut ops, batch).await?;
                     has_reread = true;
                     continue;
                 }
@@ -175,12 +181,24 @@ impl Target {
         Ok(())
     }
 
+    /// Rereads the keys of `part`, and removes the changes to skip from `ops` and `batch`.
+    async fn skip_foreign_keys(&mut self, part: &[TxnOp], ops: &mut Vec<TxnOp>, batch: &mut Batch) -> Result<()> {
+        let skipped = self.reread(part).await?;
+        ops.retain(|op| !skipped.contains(op.key()));
+        skipped.iter().for_each(|key| batch.skip(key));
+        Ok(())
+    }
+
     /// Reads the keys that `ops` would change. Returns those to skip: another writer's key stays if the source has deleted
     /// it, and needs no write if it has the source's value.
     async fn reread(&mut self, ops: &[TxnOp]) -> Result<BTreeSet<String>> {
         let mut skipped = BTreeSet::new();
         let mut damage = Damage::default();
-        for (op, found) in ops.iter().zip(self.route.to.get_many(ops.iter().map(TxnOp::key)).await?) {
+        let found = self.route.to.get_many(ops.iter().map(TxnOp::key)).await?;
+        let first_missing = self.own().first_missing();
+        self.reads_first =
+            self.spares_others && found.iter().flatten().any(|pair| pair.modified_index >= first_missing);
+        for (op, found) in ops.iter().zip(found) {
             if self.expect(op.key(), found.as_ref().map_or(Revision::ZERO, |pair| pair.modified_index)) {
                 continue;
             }

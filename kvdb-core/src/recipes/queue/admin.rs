@@ -62,7 +62,7 @@ impl Queue {
     /// # Errors
     /// Returns one of the [common errors](crate::Kvdb#errors) if listing the keys fails.
     pub async fn len(&self) -> Result<u64> {
-        Ok(self.layout().unfinished_jobs().keys(&self.kv).await?.len() as u64)
+        self.layout().unfinished_jobs().count(&self.kv).await
     }
 
     /// Returns whether all jobs are finished or dead.
@@ -82,19 +82,24 @@ impl Queue {
     pub async fn stats(&self) -> Result<QueueStats> {
         let layout = self.layout();
         let now = self.now();
-        let unfinished = layout.unfinished_jobs();
         let dead = layout.all_of(Directory::Dead);
-        let (jobs, claims, dead) =
-            tokio::try_join!(unfinished.keys(&self.kv), Claims::read(self), dead.keys(&self.kv))?;
-        let count_unclaimed =
-            |state| jobs.iter().filter(|key| JobState::of(layout, key, None, now) == state).count() as u64;
-        let in_backoff = count_unclaimed(JobState::Retrying);
-        let scheduled = count_unclaimed(JobState::Scheduled);
+        let (claims, dead) = tokio::try_join!(Claims::read(self), dead.count(&self.kv))?;
+        let mut jobs = 0_u64;
+        let mut in_backoff = 0;
+        let mut scheduled = 0;
+        let mut oldest_due = None;
+        let count = |key: String| {
+            jobs += 1;
+            let unclaimed = JobState::of(layout, &key, None, now);
+            in_backoff += u64::from(unclaimed == JobState::Retrying);
+            scheduled += u64::from(unclaimed == JobState::Scheduled);
+            oldest_due = oldest_due.into_iter().chain(listing::waiting_since(layout, &key, &claims, now)).min();
+        };
+        layout.unfinished_jobs().each_key(&self.kv, count).await?;
         let claimed = claims.len() as u64 + in_backoff;
         let retrying = claims.ids(Claim::Failed).count() as u64 + in_backoff;
-        let waiting = (jobs.len() as u64).saturating_sub(scheduled + claimed);
-        let oldest_due = listing::oldest_due(layout, &jobs, &claims, now).filter(|_| waiting > 0);
-        let dead = dead.len() as u64;
+        let waiting = jobs.saturating_sub(scheduled + claimed);
+        let oldest_due = oldest_due.filter(|_| waiting > 0);
         Ok(QueueStats { waiting, claimed, retrying, scheduled, dead, oldest_due })
     }
 

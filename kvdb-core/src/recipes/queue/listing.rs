@@ -132,10 +132,10 @@ pub(super) async fn one_job(queue: &Queue, id: &str) -> Result<Option<JobInfo>> 
     Ok(Some(StoredJob { id, state, copy, attempts: keys.attempts(), why: keys.why.as_ref() }.describe(layout, now)))
 }
 
-/// Returns when the job that has waited longest became due, given the keys of all unfinished jobs.
-pub(super) fn oldest_due(layout: Layout<'_>, keys: &[String], claims: &Claims, now: SystemTime) -> Option<SystemTime> {
-    let waiting = keys.iter().filter(|key| claims.state(layout, key, now) == Some(JobState::Waiting));
-    waiting.filter_map(|key| time_in_name(layout, key)).min().map(|due| due.min(now))
+/// Returns when the job under `key` became due, or `None` if it is not waiting.
+pub(super) fn waiting_since(layout: Layout<'_>, key: &str, claims: &Claims, now: SystemTime) -> Option<SystemTime> {
+    let is_waiting = claims.state(layout, key, now) == Some(JobState::Waiting);
+    time_in_name(layout, key).filter(|_| is_waiting).map(|due| due.min(now))
 }
 
 fn time_in_name(layout: Layout<'_>, key: &str) -> Option<SystemTime> {

@@ -86,3 +86,24 @@ async fn work_that_closes_its_own_handle_is_cancelled() {
     assert_eq!(ended.unwrap_err(), ErrorKind::LockLost);
     drop(other.lock("x").wait(SECOND).await.unwrap());
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn close_waits_for_a_leader_that_works_before_it_returns_its_future() {
+    let [kv, other] = two_stores();
+    let (has_begun, begun) = tokio::sync::oneshot::channel();
+    let (may_end, end) = std::sync::mpsc::channel::<()>();
+    let election = Election::new(&kv, "x");
+    let mut has_begun = Some(has_begun);
+    let work = move |_| {
+        has_begun.take().unwrap().send(()).unwrap();
+        let _ = end.recv();
+        std::future::ready(Ok::<_, Error>(()))
+    };
+    let runtime = tokio::runtime::Handle::current();
+    let leader = std::thread::spawn(move || runtime.block_on(election.run("me", ElectionOptions::new(), work)));
+    begun.await.unwrap();
+    assert!(timeout(SECOND / 5, kv.close()).await.is_err());
+    assert!(other.lock_holder("x").await.unwrap().is_some());
+    drop(may_end);
+    let _ = leader.join().unwrap();
+}

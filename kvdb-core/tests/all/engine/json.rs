@@ -36,3 +36,17 @@ async fn nan_and_infinity_are_refused_at_any_depth_and_in_every_call() {
         assert_eq!(kv.put_value("ratio", &reading).await.unwrap().value, serde_json::to_vec(&reading).unwrap());
     }
 }
+
+#[tokio::test]
+async fn a_value_that_can_be_serialized_only_once_is_stored() {
+    struct Stream(std::cell::Cell<Option<[Option<u8>; 2]>>);
+
+    impl Serialize for Stream {
+        fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+            serializer.collect_seq(self.0.take().unwrap())
+        }
+    }
+
+    let pair = store().put_value("list", &Stream(Some([Some(1), None]).into())).await.unwrap();
+    assert_eq!(pair.value, "[1,null]");
+}

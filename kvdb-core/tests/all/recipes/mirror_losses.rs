@@ -271,3 +271,21 @@ async fn a_restored_source_is_recognized_after_it_has_passed_the_position() {
         }
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_restored_source_is_recognized_after_its_history_was_compacted() {
+    let scene = Scene::new(Capabilities::empty()).await;
+    let mirror = || scene.mirror().prefix("d").once();
+    scene.from.put("d/lost", "only copy").await.unwrap();
+    let mut position = scene.from.put("outside", "1").await.unwrap();
+    for _ in 0..3 {
+        position = scene.from.put("outside", "1").await.unwrap();
+    }
+    mirror().run().await.unwrap();
+    scene.new.put("d/new", "1").await.unwrap();
+    while scene.new.put("outside", "2").await.unwrap().modified_index <= position.modified_index {}
+    scene.new.compact(position.modified_index).await.unwrap();
+    scene.replace();
+    let error = mirror().run().await.unwrap_err();
+    assert!(error == ErrorKind::NotEmpty && error.message().contains("restored"), "{error}");
+}

@@ -79,7 +79,9 @@ impl Locks {
     pub(crate) fn request(self: &Arc<Self>, name: &str, options: LockOptions) -> Result<Request> {
         self.core.ensure_open()?;
         self.core.require(Capabilities::LEASES)?;
-        let layout = options.layout.unwrap_or(self.layout);
+        // The Go library has only exclusive locks, so a layout that nobody asked for must not exclude the other modes.
+        let needs_own_layout = self.core.held_go_keys.is_some() && options.mode != LockMode::Exclusive;
+        let layout = options.layout.unwrap_or(if needs_own_layout { LockLayout::Kvdb } else { self.layout });
         layout.check(self.core.backend.capabilities())?;
         if layout != LockLayout::Kvdb && options.mode != LockMode::Exclusive {
             return Err(Error::invalid(format!(

@@ -2,9 +2,10 @@
 
 use std::ops::Bound;
 
+use futures_util::TryFutureExt as _;
+
 use super::Layout;
-use crate::builders::List;
-use crate::{Handle, KvPair, KvdbExt as _, Result};
+use crate::{Handle, KvPair, Kvdb as _, ListOptions, Listing, Pages, Result, Target};
 
 /// If foreign keys have filled a limited listing, the next one asks for this many times as many keys.
 const GROWTH: usize = 16;
@@ -18,26 +19,39 @@ pub(in crate::recipes::queue) struct Span<'a> {
 }
 
 impl Span<'_> {
-    /// Returns all keys, as of one revision.
-    pub(in crate::recipes::queue) async fn keys(&self, kv: &Handle) -> Result<Vec<String>> {
-        let mut keys = self.list(kv).names().await?;
-        keys.retain(|key| self.layout.owns(key));
-        Ok(keys)
+    /// Calls `visit` with each key, as of one revision.
+    pub(in crate::recipes::queue) async fn each_key(&self, kv: &Handle, mut visit: impl FnMut(String)) -> Result<()> {
+        let mut pages = self.pages(kv, ListOptions { keys_only: true, ..ListOptions::default() }).await?;
+        while let Some(page) = pages.next().await.transpose()? {
+            page.names.into_iter().filter(|key| self.layout.owns(key)).for_each(&mut visit);
+        }
+        Ok(())
     }
 
-    /// Returns all pairs, as of one revision.
+    pub(in crate::recipes::queue) async fn keys(&self, kv: &Handle) -> Result<Vec<String>> {
+        let mut keys = Vec::new();
+        self.each_key(kv, |key| keys.push(key)).await.map(|()| keys)
+    }
+
+    pub(in crate::recipes::queue) async fn count(&self, kv: &Handle) -> Result<u64> {
+        let mut count = 0;
+        self.each_key(kv, |_| count += 1).await.map(|()| count)
+    }
+
     pub(in crate::recipes::queue) async fn pairs(&self, kv: &Handle) -> Result<Vec<KvPair>> {
-        let mut pairs = self.list(kv).await?;
+        let mut pairs = self.listing(kv, ListOptions::default()).await?.pairs;
         pairs.retain(|pair| self.layout.owns(&pair.key));
         Ok(pairs)
     }
 
     pub(in crate::recipes::queue) async fn first_keys(&self, kv: &Handle, count: usize) -> Result<Vec<String>> {
-        self.first(count, |limit| self.list(kv).limit(limit).names(), String::as_str).await
+        let list = |limit| self.listing(kv, ListOptions { limit, keys_only: true, ..ListOptions::default() });
+        self.first(count, |limit| list(Some(limit)).map_ok(|listing| listing.names), String::as_str).await
     }
 
     pub(in crate::recipes::queue) async fn first_pairs(&self, kv: &Handle, count: usize) -> Result<Vec<KvPair>> {
-        self.first(count, |limit| self.list(kv).limit(limit).into_future(), |pair| &pair.key).await
+        let list = |limit| self.listing(kv, ListOptions { limit, ..ListOptions::default() });
+        self.first(count, |limit| list(Some(limit)).map_ok(|listing| listing.pairs), |pair| &pair.key).await
     }
 
     async fn first<T, F: Future<Output = Result<Vec<T>>>>(
@@ -59,7 +73,12 @@ impl Span<'_> {
         }
     }
 
-    fn list<'a>(&'a self, kv: &'a Handle) -> List<'a, Handle> {
-        kv.list_range(Bound::Included(&self.start), Bound::Excluded(&self.end))
+    async fn listing(&self, kv: &Handle, options: ListOptions) -> Result<Listing> {
+        self.pages(kv, options).await?.collect().await
+    }
+
+    async fn pages(&self, kv: &Handle, options: ListOptions) -> Result<Pages> {
+        let range = Target::Range(Bound::Included(&self.start), Bound::Excluded(&self.end));
+        kv.list_opts(range, ListOptions { has_listed_bounds: true, ..options }).await
     }
 }
