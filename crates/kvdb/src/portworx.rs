@@ -178,7 +178,7 @@ pub use crate::{Version, instance, set_instance, version};
 ///
 /// On etcd and Consul, `lock_layout` defaults to `portworx`, so that locks exclude Go processes too. Such a lock takes
 /// the Go library's key. Lists show that key while the lock is held. If your data uses the same key, the lock or the
-/// call on that key fails, and you need `lock_layout=kvdb`.
+/// call on that key fails, and you need `lock_layout=kvdb`. So does the holder's deletion of a tree with that key.
 ///
 /// # Errors
 /// Returns the same errors as [`crate::new`].

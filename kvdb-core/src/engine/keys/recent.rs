@@ -56,7 +56,7 @@ impl ListedNames {
     /// Returns whether a caller that uses the highest modification revision cannot tell two listings apart. The older one
     /// then has all names of the newer one.
     fn has_index_of(&self, other: &Self) -> bool {
-        self.range == other.range && self.newest == other.newest
+        self.range == other.range && self.newest.is_some() && self.newest == other.newest
     }
 
     fn size(&self) -> usize {
@@ -123,8 +123,8 @@ impl RecentListings {
 
 /// Forgets the oldest listing that `may_go`, to make room for `new`. Returns `false` if there is none.
 ///
-/// No listing may outlive the oldest one with the same highest modification revision, or it would answer for that index
-/// with too few names.
+/// Without the oldest listing that has a highest modification revision, the others have too few names to answer for that
+/// index. They still answer for their own revisions.
 fn forget_oldest(
     listings: &mut VecDeque<RememberedListing>,
     new: &ListedNames,
@@ -135,7 +135,9 @@ fn forget_oldest(
         listings.iter().enumerate().position(|(place, listing)| Some(place) != needed && may_go(&listing.names));
     let Some(oldest) = oldest.and_then(|oldest| listings.remove(oldest)) else { return false };
     if !oldest.names.has_index_of(new) {
-        listings.retain(|listing| !listing.names.has_index_of(&oldest.names));
+        for listing in listings.iter_mut().filter(|listing| listing.names.has_index_of(&oldest.names)) {
+            listing.names.newest = None;
+        }
     }
     true
 }

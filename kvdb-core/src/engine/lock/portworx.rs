@@ -45,7 +45,15 @@ impl HeldGoKeys {
         }
         let keys = self.0.lock();
         let held = keys.range(range.clone()).find(|(_, is_held)| is_held.strong_count() > 0);
-        held.map_or(Ok(()), |(key, _)| Err(clash(key)))
+        match held {
+            None => Ok(()),
+            Some((key, _)) if range.as_single().is_some() => Err(clash(key)),
+            Some((key, _)) => Err(Error::invalid(format!(
+                "this would also delete `{}`, the key that portworx/kvdb uses for a lock that you hold; unlock it first, or \
+                 set the option `lock_layout=kvdb` if no Go process takes the lock",
+                short(&key.to_string())
+            ))),
+        }
     }
 }
 

@@ -60,6 +60,11 @@ impl Run {
         let needs_survey = begun.is_none() && (self.route.target_trims() || present.peek().await?.is_some());
         if needs_survey && !self.settings.delete {
             survey = self.survey(target, snapshot.as_ref(), revision, expected).await.map_err(stop_for_source_error)?;
+            if survey.unexplained.is_none() && !self.settings.compare {
+                survey.unexplained = target.unexplained();
+            } else if !survey.all.is_empty() && survey.unexplained != target.unexplained() {
+                target.save_unexplained(survey.unexplained.clone()).await?;
+            }
             self.refuse_damage(&survey, refusal, is_empty)?;
         }
         self.enter(MirrorStage::Copying(reason));

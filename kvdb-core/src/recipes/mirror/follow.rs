@@ -92,14 +92,15 @@ impl Run {
                     kept = Instant::now();
                 }
                 // If a transaction is too large for one commit, only its last part changes the position.
-                match self.write(target, part, &position).await {
+                match self.commit(target, part, &position).await {
                     // The source may have changed or deleted the conflicting key since, which only a comparison shows.
-                    Err(Stop::Failed(error)) if error == ErrorKind::NotEmpty => {
+                    Err(error) if error == ErrorKind::NotEmpty => {
                         two_way::refuse(&self.route).await?;
                         return Err(Stop::Compare(MirrorReason::TargetChanged));
                     }
-                    written => written?,
+                    committed => committed?,
                 }
+                self.tidy(target).await?;
             }
             self.progress.revision = reached;
             self.report();
@@ -109,19 +110,24 @@ impl Run {
         }
     }
 
+    /// Commits a batch with a position, and keeps the copies apart from other writers' keys.
+    pub(super) async fn write(&mut self, target: &mut Target, batch: Batch, position: &Position) -> Result<(), Stop> {
+        self.commit(target, batch, position).await?;
+        self.tidy(target).await
+    }
+
     /// Commits a batch with a position, and adds it to the progress.
-    pub(super) async fn write(
-        &mut self,
-        target: &mut Target,
-        mut batch: Batch,
-        position: &Position,
-    ) -> Result<(), Stop> {
+    async fn commit(&mut self, target: &mut Target, mut batch: Batch, position: &Position) -> Result<()> {
         target.commit(&mut batch, position).await?;
         let (copied, deleted, bytes) = batch.counts();
         self.progress.copied += copied;
         self.progress.deleted += deleted;
         self.progress.bytes += bytes;
         self.report();
+        Ok(())
+    }
+
+    async fn tidy(&mut self, target: &mut Target) -> Result<(), Stop> {
         if target.tidy().await? {
             return Ok(());
         }

@@ -43,6 +43,10 @@ pub(super) async fn examine(route: &Route, position: &Position) -> Result<Lineag
 /// Returns whether the key of the change `newest` was as that change left it at the position's revision. Returns `None` if
 /// the source cannot tell.
 async fn is_in_state(route: &Route, position: &Position, newest: &Witness) -> Result<Option<bool>> {
+    if route.from.info().stored_name(&newest.key) != newest.key {
+        // The source lists this key, but a read would trim its name.
+        return Ok(None);
+    }
     if route.source_has_history() {
         let then = GetOptions { at: Some(position.revision), ..GetOptions::default() };
         match route.from.get_opts(&newest.key, then).await {

@@ -34,6 +34,10 @@ pub(super) struct Position {
     /// disappears once the source's revisions catch up. A comparison from the first key clears it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) loss: Option<String>,
+    /// An old key of the source that had no copy, for a reason that neither store could tell. It is saved because the key
+    /// may change. A comparison from the first key clears it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) unexplained: Option<String>,
     /// The target's revisions at which its copies were written, apart from the revision of this position.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) own: Option<Revisions>,
@@ -121,6 +125,7 @@ impl Position {
             committed: None,
             trim_slashes: None,
             loss: None,
+            unexplained: None,
             own: None,
             intact: None,
             announced: None,

@@ -53,6 +53,8 @@ pub(super) struct Expectation {
     pub(super) is_exact: bool,
     /// The revision of the source up to which every change has been copied.
     pub(super) copied: Option<Revision>,
+    /// Whether every key that the source had at that revision was copied, whether or not it had a lease.
+    pub(super) has_every_key: bool,
     pub(super) missing_copy: MissingCopy,
 }
 
@@ -80,7 +82,7 @@ pub(super) struct Survey {
     /// A proof that the source has lost data.
     pub(super) loss: Option<String>,
     /// A key whose copy is missing for an [unclear](MissingCopy::Unclear) reason.
-    unexplained: Option<String>,
+    pub(super) unexplained: Option<String>,
 }
 
 impl Survey {
@@ -107,7 +109,11 @@ impl Survey {
 
     /// Notes if the source claims a write that the mirror would have copied.
     fn look_for_loss(&mut self, difference: &Difference, expected: Expectation) {
-        let was_due = |source: &&KvPair| Some(source.modified_index) <= expected.copied;
+        let since = |source: &KvPair| match difference.target {
+            None if expected.has_every_key => source.created_index,
+            _ => source.modified_index,
+        };
+        let was_due = |source: &&KvPair| Some(since(source)) <= expected.copied;
         let Some(source) = difference.source.as_ref().filter(was_due) else { return };
         let name = key_text::escape(&source.key);
         let proof = match (&difference.target, expected.missing_copy) {

@@ -104,6 +104,15 @@ impl Target {
         self.kept.written > Revision::ZERO
     }
 
+    /// Returns [`Position::unexplained`] as it is stored.
+    pub(super) fn unexplained(&self) -> Option<String> {
+        self.position.unexplained.clone()
+    }
+
+    pub(super) async fn save_unexplained(&mut self, unexplained: Option<String>) -> Result<()> {
+        self.commit(&mut Batch::default(), &Position { unexplained, ..self.position.clone() }).await
+    }
+
     /// Finds out whether others have changed a copy.
     pub(super) async fn review(&mut self) -> Result<Copies> {
         self.ownership.review(&self.route, self.revision(), self.skips_leased).await

@@ -289,3 +289,25 @@ async fn a_restored_source_is_recognized_after_its_history_was_compacted() {
     let error = mirror().run().await.unwrap_err();
     assert!(error == ErrorKind::NotEmpty && error.message().contains("restored"), "{error}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_old_key_without_a_copy_protects_the_other_copies_after_it_has_changed() {
+    let without_history = open(lacking(KINDS[2]), &Options::new());
+    for (to, is_rewritten_first) in [(store(), true), (without_history, false)] {
+        let scene = Scene { to, ..Scene::new(KINDS[2]).await };
+        scene.from.put("lost", "only copy").await.unwrap();
+        scene.mirror().once().run().await.unwrap();
+        // The backup has a key that was deleted later, and lacks a newer one.
+        scene.new.put("deleted", "1").await.unwrap();
+        scene.pass_position().await;
+        scene.new.put_many([("a", "old"), ("b", "old")]).await.unwrap();
+        scene.replace();
+        if is_rewritten_first {
+            scene.new.put("deleted", "2").await.unwrap();
+        }
+        scene.assert_refused(scene.mirror().once()).await;
+        scene.new.delete("deleted").await.unwrap();
+        scene.assert_refused(scene.mirror().once()).await;
+        assert!(scene.to.get("lost").await.unwrap().is_some());
+    }
+}
