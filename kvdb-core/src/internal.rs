@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use crate::ext::many::{self, Existing};
 pub use crate::monitor::{Monitor, Report};
-use crate::recipes::{Engine, Queue};
+use crate::recipes::{Engine, LeasedKeys, Queue};
 use crate::registry::BackendFactory;
-use crate::{Error, ErrorKind, Handle, Options, Result, Revision};
+use crate::{Error, ErrorKind, Handle, KvPair, Kvdb, Options, Result, Revision};
 
 /// The engine's random numbers, which the simulator seeds.
 pub mod random {
@@ -38,6 +39,14 @@ pub fn check_is_no_uri(store: &BackendFactory, endpoint: &str) -> Result<()> {
         return Err(Error::new(ErrorKind::InvalidConfig, message));
     }
     Ok(())
+}
+
+/// Like [`KvdbExt::import`](crate::KvdbExt::import), but overwrites no key.
+///
+/// # Errors
+/// Also returns `AlreadyExists` if the store has one of the keys. Earlier transactions remain committed.
+pub async fn create_copies<K: Kvdb + ?Sized>(kv: &K, pairs: &[KvPair]) -> Result<u64> {
+    many::import(kv, pairs, LeasedKeys::Expire, Existing::Refuse).await
 }
 
 /// Replaces the wall clock of the handle's periodic jobs, queues and lock records.

@@ -9,8 +9,8 @@ use kvdb_core::backend::details;
 use kvdb_core::backend::{Gate, check_batch};
 use kvdb_core::registry::{BackendFactory, Registration};
 use kvdb_core::{
-    AdminReply, AdminRequest, Backend, Batch, Capabilities, Feed, Fetched, Guard, Key, KeyRange, LeaseId, Limits, Op,
-    Options, Outcome, Page, Read, Result, Scan, WatchSpec,
+    AdminReply, AdminRequest, Backend, Batch, Capabilities, Feed, Fetched, Guard, Key, KeyRange, LeaseId, LeaseInfo,
+    Limits, Op, Options, Outcome, Page, Read, Result, Scan, WatchSpec,
 };
 use kvdb_net::invalid;
 use tokio::sync::Semaphore;
@@ -207,6 +207,12 @@ impl Backend for ConsulBackend {
 
     async fn revoke(&self, lease: &LeaseId) -> Result<()> {
         self.open_shared()?.revoke(lease).await
+    }
+
+    /// Consul tells only a session's TTL, so this backend lacks `LEASE_INFO`.
+    async fn lease_info(&self, lease: &LeaseId) -> Result<LeaseInfo> {
+        let ttl = self.open_shared()?.ttl_of(lease).await?;
+        Ok(LeaseInfo::new(ttl, ttl, Vec::new()))
     }
 
     /// Lists the members (which needs `operator:read` and `node:read`), or gets or sets the endpoints. Other admin

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kvdb_core::{Error, ErrorKind, LeaseId, Result, Retry};
+use kvdb_core::{Capabilities, Error, ErrorKind, LeaseId, Result, Retry};
 
 use crate::client::Request;
 use crate::client::api::{NewSession, Session};
@@ -115,6 +115,17 @@ impl Shared {
             Ok(_) => unconfirmed,
             Err(error) => unconfirmed.with_source(error),
         }
+    }
+
+    /// Returns a session's TTL, without renewing it.
+    ///
+    /// # Errors
+    /// Returns `Unsupported` if the session has no TTL or is not listed. ACLs hide a session, so it may still exist.
+    pub(crate) async fn ttl_of(&self, lease: &LeaseId) -> Result<Duration> {
+        let found = self.client.send(&info(session(lease)?)).await?;
+        let sessions: Vec<Session> = if found.status == 200 { found.json()? } else { Vec::new() };
+        let ttl = sessions.first().and_then(|session| duration::parse(&session.ttl)).filter(|ttl| !ttl.is_zero());
+        ttl.ok_or_else(|| Error::unsupported(Capabilities::LEASE_INFO))
     }
 
     /// Destroys a session. Consul reports no error if the session does not exist, so this reads it first.

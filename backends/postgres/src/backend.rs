@@ -52,7 +52,7 @@ pub static FACTORY: BackendFactory = BackendFactory {
 
 kvdb_core::inventory::submit! { Registration(&FACTORY) }
 
-fn read_config(options: &Options) -> Result<PostgresConfig> {
+pub(crate) fn read_config(options: &Options) -> Result<PostgresConfig> {
     let mut config = PostgresConfig::read(options)?;
     config.password_file = options.password_file().map(Path::to_owned);
     Ok(config)

@@ -20,6 +20,7 @@ use crate::error::{error, unexpected};
 use crate::expiry::expire;
 use crate::link::{Link, SILENT};
 use crate::login::Login;
+use crate::salvage::check_primary;
 use crate::session::{self, Sessions};
 use crate::socket::{self, Route, within_dial};
 use crate::state::{Client, Host, Store, Subscription};
@@ -285,6 +286,19 @@ impl Client {
             }
             _ => error,
         })
+    }
+
+    /// Connects to the first host that takes writes, without opening the store.
+    pub(crate) async fn connect_to_primary(&self) -> Result<Link> {
+        let mut connected = Err(kvdb_net::invalid("there are no endpoints"));
+        for host in self.hosts.servers() {
+            let log_in = |route| async { check_primary(self.log_in(&host.address, route).await?).await };
+            connected = socket::reach(&host.address, &self.lookups, self.config.dial_timeout, log_in).await;
+            if connected.is_ok() {
+                break;
+            }
+        }
+        connected
     }
 
     /// Returns the version of the first server. It does not need a store on that server.

@@ -8,6 +8,7 @@ use crate::environment;
 /// The conventions of this store in the registry.
 pub static CONVENTIONS: Conventions = Conventions::of(&FACTORY)
     .with_path(UriPath::Option("database"))
+    .with_salvage(crate::salvage::SALVAGE)
     .with_environment(environment::read)
     .with_examples(&[("postgres://me@h1/db", "PostgreSQL; the domain is ?domain=app")])
     // Read-only CLI commands must not create the store.

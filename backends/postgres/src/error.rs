@@ -15,7 +15,7 @@ use crate::tls::TOO_OLD;
 pub(crate) const NOTICE: &str = "kvdb::notice";
 
 /// The start of every message about a store that lacks tables, rows or indexes, including those of the store's functions.
-const INCOMPLETE: &str = "the store is incomplete";
+pub(crate) const INCOMPLETE: &str = "the store is incomplete";
 
 /// Follows such a message. Neither waiting nor restoring helps a test database that was created without its rows.
 const SEE_REPAIRS: &str = "; for other causes, such as a test database with empty tables, see \"Repairing an incomplete store\" in docs/postgres_restores.md";

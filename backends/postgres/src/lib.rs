@@ -28,6 +28,7 @@ mod poll;
 mod prepare;
 mod program;
 mod read;
+mod salvage;
 mod schema;
 mod session;
 mod signal;

@@ -23,7 +23,7 @@ use crate::writer::{self, Thread};
 pub(crate) const CAPABILITIES: Capabilities =
     kvdb_mvcc::CAPABILITIES.union(Capabilities::BACKUP).union(Capabilities::DURABLE);
 
-const DEFAULT_PATH: &str = "./kvdb.redb";
+pub(crate) const DEFAULT_PATH: &str = "./kvdb.redb";
 
 /// The entry of this store in the registry.
 pub static FACTORY: BackendFactory = BackendFactory {

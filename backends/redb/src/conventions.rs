@@ -7,6 +7,7 @@ use crate::backend::FACTORY;
 /// The conventions of this store in the registry.
 pub static CONVENTIONS: Conventions = Conventions::of(&FACTORY)
     .with_path(UriPath::File)
+    .with_salvage(crate::salvage::SALVAGE)
     .with_examples(&[("redb:app.redb", "a file, which the processes of this machine share")])
     // The CLI reads most pages and values only once, so large caches would waste memory.
     .with_command_options(&[("shared", "auto"), ("cache_bytes", "16777216"), ("cached_rows", "16384")]);

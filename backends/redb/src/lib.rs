@@ -17,6 +17,7 @@ mod request;
 mod restore;
 mod rollback;
 mod row_cache;
+mod salvage;
 #[cfg(unix)]
 mod shared;
 mod shrink;

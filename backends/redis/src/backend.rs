@@ -49,7 +49,7 @@ pub static FACTORY: BackendFactory = BackendFactory {
 
 kvdb_core::inventory::submit! { Registration(&FACTORY) }
 
-fn settings(endpoints: &[String], options: &Options) -> Result<Settings> {
+pub(crate) fn settings(endpoints: &[String], options: &Options) -> Result<Settings> {
     if options.get("db").is_some_and(|db| db.trim().parse::<u32>().is_err()) {
         return Err(invalid(
             "`db`, the path of a URI, is the number of a database; for a domain, write `?domain=myapp`",

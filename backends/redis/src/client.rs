@@ -295,11 +295,16 @@ impl Client {
             Create::OnWrite if is_needed => Create::AtOnce,
             create => create,
         };
-        let connection = match &self.sentinels {
-            Some(sentinels) => Connection::to_announced(settings, &sentinels.primary().await?, is_primary).await?,
-            None => self.search.primary(settings).await?,
-        };
+        let connection = self.connect_to_primary().await?;
         settings.within_dial(Link::open(settings, connection, seen, create)).await
+    }
+
+    /// Connects to the primary without opening the store.
+    pub(crate) async fn connect_to_primary(&self) -> Result<Connection> {
+        match &self.sentinels {
+            Some(sentinels) => Connection::to_announced(&self.settings, &sentinels.primary().await?, is_primary).await,
+            None => self.search.primary(&self.settings).await,
+        }
     }
 
     fn install(self: &Arc<Self>, link: Link) -> Result<Arc<Link>> {

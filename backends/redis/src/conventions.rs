@@ -18,6 +18,7 @@ pub static CONVENTIONS: Conventions = Conventions::of(&FACTORY)
     ])
     .with_transport_path("sentinel", "master_name")
     .with_password_alone()
+    .with_salvage(crate::salvage::SALVAGE)
     .with_environment(read_environment)
     .with_examples(&[("redis://h1:6379/0", "Redis or Valkey; the domain is ?domain=app")])
     // Read-only CLI commands must not create the store.

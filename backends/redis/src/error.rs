@@ -10,6 +10,9 @@ use redis::{RedisError, ServerError};
 
 use crate::script::Values;
 
+/// The start of the message about a store that lacks some of its keys.
+pub(crate) const DAMAGED: &str = "some of the store's seven Redis keys";
+
 const FULL: &str = "the server is full: raise `maxmemory`, delete keys, or lower `history_bytes`";
 
 /// Converts an error reply. For every code listed here, the script either has not started or has rolled back its writes.
@@ -87,8 +90,10 @@ pub(crate) fn failed(status: &str, mut details: Values) -> Result<Error> {
         ),
         "damaged" => Error::new(
             ErrorKind::Corrupt,
-            "some of the store's seven Redis keys (`kvdb:{store}:*`, or with your `prefix`) were deleted or evicted: restore a \
-             backup, or delete the remaining keys to start with an empty store",
+            format!(
+                "{DAMAGED} (`kvdb:{{store}}:*`, or with your `prefix`) were deleted or evicted: `kvdb restore \
+                 --replace-store` sets the others aside, and restores a snapshot"
+            ),
         ),
         "32 bits" => narrow_server(),
         "stale" => Error::new(ErrorKind::Unavailable, "the server keeps losing its data or its scripts"),

@@ -22,6 +22,7 @@ mod log;
 mod packed;
 mod primary;
 mod record;
+mod salvage;
 mod script;
 mod sentinel;
 mod tail;

@@ -223,7 +223,10 @@ impl Backend for Connection {
     }
 
     async fn lease_info(&self, lease: &LeaseId) -> Result<LeaseInfo> {
-        kvdb_mvcc::lease_info(&**self.open()?, lease)
+        let info = kvdb_mvcc::lease_info(&**self.open()?, lease)?;
+        let ttl = info.granted / self.profile.ttls_per_lease();
+        // Consul knows only the TTL.
+        Ok(if self.profile == Profile::Consul { LeaseInfo::new(ttl, ttl, Vec::new()) } else { info })
     }
 
     async fn compact(&self, before: Revision) -> Result<()> {

@@ -119,7 +119,7 @@ pub async fn connect_with(uri: &str, options: Options) -> Result<Handle> {
     opened.map_err(|error| named(crate::uri_hints::explain(uri, error), factory))
 }
 
-fn read(uri: &str, options: Options) -> Result<(StoreUri, Options)> {
+pub(crate) fn read(uri: &str, options: Options) -> Result<(StoreUri, Options)> {
     let uri = StoreUri::parse(uri)?;
     let options = uri.options_over(options);
     Ok((uri, options))
@@ -136,7 +136,7 @@ pub(crate) async fn open(name: &str, domain: &str, endpoints: Vec<String>, optio
 }
 
 /// Adds the password, and with `read_env=true` the settings that the store's own tools read from the environment.
-fn complete(factory: &'static BackendFactory, endpoints: &[String], options: Options) -> Result<Options> {
+pub(crate) fn complete(factory: &'static BackendFactory, endpoints: &[String], options: Options) -> Result<Options> {
     let read_env = options.get("read_env").map_or(Ok(false), |text| text.to_ascii_lowercase().parse());
     let read_env = read_env.map_err(|_| Error::new(ErrorKind::InvalidConfig, "`read_env` is true or false"))?;
     let options = password::fill(options.except(&["read_env"]))?;

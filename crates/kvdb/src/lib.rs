@@ -15,6 +15,7 @@
 pub mod blocking;
 mod config;
 mod connect;
+mod damaged;
 #[cfg(feature = "memory")]
 pub mod guide;
 mod instance;
@@ -27,6 +28,7 @@ mod uri_hints;
 
 pub use config::StoreConfig;
 pub use connect::{Version, connect, connect_with, new, version, version_at};
+pub use damaged::DamagedStore;
 pub use instance::{instance, set_instance};
 pub use kvdb_core::portworx::KVPair;
 pub use kvdb_core::{

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{PoisonError, RwLock};
 
-use crate::registry::BackendFactory;
-use crate::{Options, Result};
+use crate::registry::{BackendFactory, Connecting};
+use crate::{Error, Options, Result};
 
 /// How the path in a store's URI is interpreted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -88,6 +88,18 @@ pub struct Conventions {
     /// A `(transport, option)` pair. If a URI uses this transport, its path sets this option instead of the usual one.
     /// For example, Redis uses `("sentinel", "master_name")`.
     pub transport_path: Option<(&'static str, &'static str)>,
+    /// How to make room for a new store in place of a damaged one, if the backend can do that.
+    pub salvage: Option<Salvage>,
+}
+
+/// How a backend recognizes a damaged store, and moves its remains out of the way.
+#[derive(Clone, Copy, Debug)]
+pub struct Salvage {
+    /// Returns whether an error of the backend reports that the store is damaged.
+    pub is_damage: fn(&Error) -> bool,
+    /// Renames the store at the endpoints, without deleting anything, and describes where it is now. The last argument is
+    /// a suffix for the new name, made of lower-case letters, digits and underscores.
+    pub set_aside: fn(Vec<String>, Options, String) -> Connecting<String>,
 }
 
 inventory::collect!(Conventions);
@@ -109,7 +121,14 @@ impl Conventions {
             schemes: &[],
             password_alone: false,
             transport_path: None,
+            salvage: None,
         }
+    }
+
+    /// Sets [`Conventions::salvage`].
+    #[must_use]
+    pub const fn with_salvage(self, salvage: Salvage) -> Self {
+        Self { salvage: Some(salvage), ..self }
     }
 
     /// Sets [`Conventions::path`].

@@ -119,6 +119,9 @@ pub trait Backend: fmt::Debug + Send + Sync + 'static {
     async fn revoke(&self, lease: &LeaseId) -> Result<()>;
 
     /// Returns a lease's remaining time and attached keys. Requires the `LEASE_INFO` capability.
+    ///
+    /// A store that knows only the lease's TTL lacks that capability, but should return the TTL as the remaining time and
+    /// no keys. Dumps then record when its keys expire at the latest.
     async fn lease_info(&self, _lease: &LeaseId) -> Result<LeaseInfo> {
         Err(Error::unsupported(Capabilities::LEASE_INFO))
     }

@@ -5,7 +5,7 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::{Arc, RwLock};
 
-pub use super::conventions::{Conventions, Environment, ReadEnvironment, UriPath, UriScheme};
+pub use super::conventions::{Conventions, Environment, ReadEnvironment, Salvage, UriPath, UriScheme};
 use crate::types::present_runtime;
 use crate::{Backend, Capabilities, Error, ErrorKind, Limits, Options, Result};
 

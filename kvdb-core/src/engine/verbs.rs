@@ -188,7 +188,7 @@ async fn close(core: Arc<Core>, leases: Arc<Leases>, is_blocked: oneshot::Sender
 #[deny(clippy::missing_trait_methods)]
 impl Kvdb for Snapshot {
     fn info(&self) -> Info {
-        self.core().info()
+        Info { directories: self.directories().map(<[String]>::to_vec), ..self.core().info() }
     }
 
     fn capabilities(&self) -> Capabilities {
@@ -258,7 +258,11 @@ impl Kvdb for Snapshot {
         self.refuse(Operation::LeaseRevoke, "")
     }
 
-    async fn lease_info(&self, _lease: &LeaseId, _options: CallOptions) -> Result<LeaseInfo> {
+    async fn lease_info(&self, lease: &LeaseId, options: CallOptions) -> Result<LeaseInfo> {
+        if options.asks_for_expiry {
+            let store = self.store();
+            return store.call(Operation::LeaseInfo, "", options.timeout, store.lease_expiry(lease, options)).await;
+        }
         self.refuse(Operation::LeaseInfo, "")
     }
 

@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io::{self, BufRead as _, BufReader, Read, Write};
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::de::{DeserializeSeed, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
+use super::expiry::read_expiries;
 use crate::types::in_json::{from_base64, to_base64};
 use crate::{
     Bytes, Error, ErrorKind, KvAction, KvPair, Kvdb, LeaseId, ListOptions, Result, Revision, Target, key_text, text,
@@ -18,7 +19,7 @@ use crate::{
 /// The value of `format` in each dump.
 const FORMAT: &str = "kvdb-dump";
 /// The format version that kvdb writes, which is also the newest one it can read.
-const VERSION: u32 = 1;
+const VERSION: u32 = 2;
 
 /// The first fields, which are the same in every version of the format.
 #[derive(Deserialize)]
@@ -45,6 +46,39 @@ struct Pair {
     ttl: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none", default)]
     lease: Option<String>,
+    /// When the key expires, in milliseconds since 1970.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    expires_at: Option<u64>,
+}
+
+/// A dump in kvdb's own format, as [`KvdbExt::serialize`](crate::KvdbExt::serialize) and `kvdb snapshot` write it. Pass it
+/// to a [`Restore`](crate::recipes::Restore).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Dump {
+    /// The revision of the store at which the keys were read.
+    pub revision: Revision,
+    /// The domain that the keys came from. A dump of version 1 does not record it.
+    pub domain: Option<String>,
+    /// The directories whose keys the dump has in full. Each ends with a slash, except for `""`, which is the whole
+    /// domain. A dump of version 1 does not record them.
+    pub directories: Option<Vec<String>>,
+    /// The keys and their values.
+    pub pairs: Vec<KvPair>,
+}
+
+impl Dump {
+    /// Parses a whole dump.
+    ///
+    /// # Errors
+    /// Returns `Serialization` if the dump is corrupt, is truncated or uses a newer format, or if the JSON is anything
+    /// else, such as a dump of portworx/kvdb.
+    pub fn parse(json: &[u8]) -> Result<Self> {
+        if !is_own(text::without_mark(json)) {
+            return Err(invalid_dump("this is not a snapshot of kvdb"));
+        }
+        parse(json)
+    }
 }
 
 /// A pair in the format of portworx/kvdb, whose dump is an array of these pairs.
@@ -86,9 +120,10 @@ fn from_base64_or_null<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Byte
 
 /// Returns the whole domain as JSON. The dump reflects a single revision if the store has `ATOMIC_LIST`.
 pub(crate) async fn serialize<K: Kvdb + ?Sized>(kv: &K) -> Result<Vec<u8>> {
-    let listing = kv.list_opts(Target::Tree(""), ListOptions::default()).await?.collect().await?;
+    let mut listing = kv.list_opts(Target::Tree(""), ListOptions::default()).await?.collect().await?;
+    read_expiries(kv, &mut listing.pairs).await?;
     let write = || {
-        let mut dump = DumpWriter::new(Vec::new(), listing.revision)?;
+        let mut dump = DumpWriter::of(kv, Vec::new(), listing.revision)?;
         listing.pairs.into_iter().try_for_each(|pair| dump.write(pair))?;
         dump.finish()
     };
@@ -117,16 +152,43 @@ pub struct DumpWriter<W> {
 }
 
 impl<W: Write> DumpWriter<W> {
-    /// Starts a dump by writing its header, which records the store's `revision`.
+    /// Starts a dump of some pairs by writing its header, which records the store's `revision`.
     ///
     /// # Errors
     /// Returns an error if the underlying writer fails.
-    pub fn new(mut to: W, revision: Revision) -> io::Result<Self> {
-        write!(to, r#"{{"format":"{FORMAT}","version":{VERSION},"revision":{},"pairs":["#, revision.get())?;
+    pub fn new(to: W, revision: Revision) -> io::Result<Self> {
+        Self::begin(to, revision, None, None)
+    }
+
+    /// Starts a dump of all keys in `source`, which is a handle or a snapshot. The header also records its domain and its
+    /// directories, so a restore deletes every key there that you don't write.
+    ///
+    /// # Errors
+    /// Returns an error if the underlying writer fails.
+    pub fn of<K: Kvdb + ?Sized>(source: &K, to: W, revision: Revision) -> io::Result<Self> {
+        let info = source.info();
+        Self::begin(to, revision, Some(&info.domain), info.directories.as_deref())
+    }
+
+    pub(crate) fn begin(
+        mut to: W,
+        revision: Revision,
+        domain: Option<&str>,
+        directories: Option<&[String]>,
+    ) -> io::Result<Self> {
+        write!(to, r#"{{"format":"{FORMAT}","version":{VERSION},"revision":{}"#, revision.get())?;
+        if let Some(domain) = domain {
+            write!(to, r#","domain":{}"#, serde_json::to_string(domain)?)?;
+        }
+        if let Some(directories) = directories {
+            write!(to, r#","directories":{}"#, serde_json::to_string(directories)?)?;
+        }
+        to.write_all(br#","pairs":["#)?;
         Ok(Self { to, is_empty: true })
     }
 
-    /// Appends a pair to the dump.
+    /// Appends a pair to the dump. Call [`read_expiries`](crate::recipes::read_expiries) first, or an import cannot
+    /// tell how long a leased key has left.
     ///
     /// # Errors
     /// Returns an error if the underlying writer fails.
@@ -140,8 +202,9 @@ impl<W: Write> DumpWriter<W> {
             created_revision: pair.created_index,
             modified_revision: pair.modified_index,
             version: pair.version,
-            ttl: pair.ttl.map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX)),
+            ttl: pair.ttl.map(milliseconds),
             lease: pair.lease.map(|lease| lease.to_string()),
+            expires_at: pair.expires_at.map(|time| milliseconds(time.duration_since(UNIX_EPOCH).unwrap_or_default())),
         };
         Ok(serde_json::to_writer(&mut self.to, &pair)?)
     }
@@ -155,6 +218,10 @@ impl<W: Write> DumpWriter<W> {
         self.to.write_all(b"]}")?;
         Ok(self.to)
     }
+}
+
+fn milliseconds(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Serializes the pairs as the JSON array that portworx/kvdb's `Deserialize` reads.
@@ -187,20 +254,28 @@ pub(crate) fn serialize_for_go(pairs: Vec<KvPair>) -> Result<Vec<u8>> {
 /// Returns `Serialization` if the dump is corrupt, is truncated or uses a newer format, or if a pair has an unknown
 /// field instead of `Value`.
 pub fn deserialize(dump: &[u8]) -> Result<Vec<KvPair>> {
-    let dump = text::without_mark(dump);
+    parse(dump).map(|dump| dump.pairs)
+}
+
+/// Returns whether a text begins like kvdb's own format, rather than like that of portworx/kvdb.
+fn is_own(text: &[u8]) -> bool {
+    text.trim_ascii_start().starts_with(b"{")
+}
+
+fn parse(json: &[u8]) -> Result<Dump> {
+    let json = text::without_mark(json);
     let mut pairs = Vec::new();
-    let is_own = dump.trim_ascii_start().starts_with(b"{");
-    let revision = read(serde_json::Deserializer::from_slice(dump), is_own, &mut |pair| pairs.push(pair));
+    let is_own = is_own(json);
     // A tool may have reordered the JSON so that the header follows the pairs, so apply and check the header afterwards.
-    match revision {
-        Ok(revision) if is_own => pairs.iter_mut().for_each(|pair| pair.kvdb_index = revision),
-        Ok(_) => {}
-        Err(error) => {
-            let header = serde_json::from_slice::<Header>(dump).ok().filter(|_| is_own);
-            return Err(header.and_then(|header| header.check().err()).unwrap_or(error));
-        }
+    let header = read(serde_json::Deserializer::from_slice(json), is_own, &mut |pair| pairs.push(pair));
+    let header = header.map_err(|error| {
+        let header = serde_json::from_slice::<Header>(json).ok().filter(|_| is_own);
+        header.and_then(|header| header.check().err()).unwrap_or(error)
+    })?;
+    if is_own {
+        pairs.iter_mut().for_each(|pair| pair.kvdb_index = header.revision);
     }
-    Ok(pairs)
+    Ok(Dump { pairs, ..header })
 }
 
 /// Like [`deserialize`], but streams the dump from a reader and calls `each` for every pair. Reads are buffered.
@@ -223,19 +298,19 @@ pub fn deserialize_from(dump: impl Read, mut each: impl FnMut(KvPair)) -> Result
         head.push(byte);
         dump.consume(1);
     }
-    let is_own = head.trim_ascii_start().starts_with(b"{");
+    let is_own = is_own(&head);
     let dump = BufReader::new(head.as_slice().chain(dump));
     read(serde_json::Deserializer::from_reader(dump), is_own, &mut each).map(drop)
 }
 
-/// Parses a dump in kvdb's format if `is_own` is set, and in portworx/kvdb's format otherwise. Returns the revision in the
-/// header, or zero for portworx/kvdb's format, which has no header.
+/// Parses a dump in kvdb's format if `is_own` is set, and in portworx/kvdb's format otherwise. Returns the dump without
+/// its pairs, which is empty for portworx/kvdb's format.
 fn read<'de, R: serde_json::de::Read<'de>>(
     mut json: serde_json::Deserializer<R>,
     is_own: bool,
     each: &mut dyn FnMut(KvPair),
-) -> Result<Revision> {
-    let mut reader = Reader { each, is_own, revision: Revision::ZERO, refusal: None };
+) -> Result<Dump> {
+    let mut reader = Reader { each, is_own, header: Dump::default(), refusal: None };
     let (read, message) = if is_own {
         (json.deserialize_map(&mut reader), "the dump is corrupt or truncated; make a new one")
     } else {
@@ -243,7 +318,7 @@ fn read<'de, R: serde_json::de::Read<'de>>(
         (json.deserialize_option(Pairs(&mut reader)), message)
     };
     match read.and_then(|()| json.end()) {
-        Ok(()) => Ok(reader.revision),
+        Ok(()) => Ok(reader.header),
         Err(source) => Err(reader.refusal.unwrap_or_else(|| invalid_dump(message).with_source(source))),
     }
 }
@@ -268,7 +343,7 @@ impl Header {
 struct Reader<'a> {
     each: &'a mut dyn FnMut(KvPair),
     is_own: bool,
-    revision: Revision,
+    header: Dump,
     /// The reason why well-formed JSON was rejected. It is kept here because a serde error can only carry a string.
     refusal: Option<Error>,
 }
@@ -290,7 +365,8 @@ impl<'de> Visitor<'de> for &mut Reader<'_> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<(), A::Error> {
-        const FIELDS: &[&str] = &["format", "version", "revision", "pairs"];
+        const REQUIRED: usize = 4;
+        const FIELDS: &[&str] = &["format", "version", "revision", "pairs", "domain", "directories"];
         let mut header = Header { format: FORMAT.to_owned(), version: VERSION };
         let mut seen = Vec::new();
         while let Some(name) = map.next_key::<String>()? {
@@ -303,12 +379,18 @@ impl<'de> Visitor<'de> for &mut Reader<'_> {
             match field {
                 "format" => header.format = map.next_value()?,
                 "version" => header.version = map.next_value()?,
-                "revision" => self.revision = map.next_value()?,
+                "revision" => self.header.revision = map.next_value()?,
+                "domain" => self.header.domain = map.next_value()?,
+                "directories" => self.header.directories = map.next_value()?,
                 _ => map.next_value_seed(Pairs(&mut *self))?,
             }
             self.accept::<_, A::Error>(header.check())?;
         }
-        FIELDS.iter().find(|field| !seen.contains(field)).map_or(Ok(()), |field| Err(de::Error::missing_field(field)))
+        FIELDS
+            .iter()
+            .take(REQUIRED)
+            .find(|field| !seen.contains(field))
+            .map_or(Ok(()), |field| Err(de::Error::missing_field(field)))
     }
 }
 
@@ -342,7 +424,7 @@ impl<'de> Visitor<'de> for Pairs<'_, '_> {
         let Self(reader) = self;
         loop {
             let pair = if reader.is_own {
-                pairs.next_element()?.map(|pair| Ok(own_pair(pair, reader.revision)))
+                pairs.next_element()?.map(|pair| Ok(own_pair(pair, reader.header.revision)))
             } else {
                 pairs.next_element()?.map(from_portworx)
             };
@@ -361,6 +443,8 @@ fn own_pair(dumped: Pair, revision: Revision) -> KvPair {
     pair.version = dumped.version;
     pair.kvdb_index = revision;
     pair.ttl = dumped.ttl.map(Duration::from_millis);
+    pair.expires_at =
+        dumped.expires_at.and_then(|time| SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(time)));
     // Parsing the text of a lease cannot fail.
     pair.lease = dumped.lease.and_then(|lease| lease.parse::<LeaseId>().ok());
     pair

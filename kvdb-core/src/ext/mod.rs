@@ -15,16 +15,18 @@ use crate::{
 
 pub mod builders;
 mod dump;
+pub(crate) mod expiry;
 mod kept_lease;
 pub(crate) mod lock_retry;
-mod many;
+pub(crate) mod many;
 mod transact;
 mod tx;
 
 use builders::{Delete, DeleteTree, Get, Grant, Keys, List, Lock, Put, Transact, TxnBuilder, WatchBuilder};
 
 pub(crate) use dump::serialize_for_go;
-pub use dump::{DumpWriter, deserialize, deserialize_from};
+pub use dump::{Dump, DumpWriter, deserialize, deserialize_from};
+pub use expiry::{LeasedKeys, Lifetime, read_expiries};
 pub use kept_lease::KeptLease;
 pub use tx::{Tx, TxPut};
 
@@ -487,13 +489,29 @@ pub trait KvdbExt: Kvdb {
 
     /// Imports the given pairs and returns how many were written.
     ///
-    /// The values are written with [`KvdbExt::put_many`], and this store assigns its own revisions. Keys that had a
-    /// lease become permanent. Keys not in `pairs` are unchanged. See [`KvdbExt::serialize`] for an example.
+    /// The values are written as with [`KvdbExt::put_many`], and this store assigns its own revisions. Keys not in
+    /// `pairs` are unchanged. See [`KvdbExt::serialize`] for an example.
+    ///
+    /// A key that had a lease or a TTL gets the time that is left until its [`expires_at`](KvPair::expires_at), and is
+    /// left out if that has passed. To leave out all such keys or make them permanent, use [`KvdbExt::import_with`].
     ///
     /// # Errors
-    /// Fails if any transaction fails. Earlier transactions remain committed, and it is safe to import again.
+    /// Returns `InvalidArgument`, and writes nothing, if a leased key's expiry is unknown or the store cannot make it
+    /// expire. If a transaction fails, the earlier ones remain committed, and it is safe to import again.
     fn import<'a>(&'a self, pairs: &'a [KvPair]) -> impl Future<Output = Result<u64>> + Send + 'a {
-        self.put_many(pairs.iter().map(|pair| (&pair.key, &pair.value)))
+        self.import_with(pairs, LeasedKeys::Expire)
+    }
+
+    /// Like [`KvdbExt::import`], but lets you choose what happens to the keys that had a lease or a TTL.
+    ///
+    /// # Errors
+    /// Returns the same errors as [`KvdbExt::import`].
+    fn import_with<'a>(
+        &'a self,
+        pairs: &'a [KvPair],
+        leased: LeasedKeys,
+    ) -> impl Future<Output = Result<u64>> + Send + 'a {
+        many::import(self, pairs, leased, many::Existing::Overwrite)
     }
 
     /// Watches a single key, which does not have to exist yet.

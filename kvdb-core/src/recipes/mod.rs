@@ -15,6 +15,7 @@
 //! | process each change | [`call_back`], [`UpdatesCollector`]; [`history()`] returns the past changes of a key |
 //! | update keys atomically | [`run_transaction`](crate::KvdbExt::run_transaction) |
 //! | copy and compare | [`Mirror`], [`Transfer`], [`Diff`]; [`DumpWriter`] and [`deserialize`] write and read a dump |
+//! | return to a backup | [`Restore`] |
 //!
 //! # Keep a key alive
 //!
@@ -28,6 +29,7 @@
 //! | [`TempKey`] | a marker without options: the value is `1`, and the TTL about 10 s | it writes the key again |
 //! | [`KeptLease`] | several keys that must expire together | the keys stay deleted, and [`KeptLease::lost`] resolves |
 
+mod batch;
 mod callback;
 mod collector;
 mod diff;
@@ -42,6 +44,7 @@ mod once;
 mod persistent_lease;
 mod prefix_state;
 mod queue;
+mod restore;
 mod rw_lock;
 mod semaphore;
 mod shards;
@@ -53,7 +56,9 @@ mod value_watch;
 mod wait_for;
 
 pub use crate::engine::Engine;
-pub use crate::ext::{DumpWriter, KeptLease, Tx, TxPut, deserialize, deserialize_from};
+pub use crate::ext::{
+    Dump, DumpWriter, KeptLease, LeasedKeys, Lifetime, Tx, TxPut, deserialize, deserialize_from, read_expiries,
+};
 pub use crate::types::{Cancellation, LockState, Note};
 pub use callback::{CallbackWatch, call_back};
 pub use collector::{Replay, ReplayCallback, UpdatesCollector};
@@ -68,6 +73,7 @@ pub use once::{Once, OnceOutcome, OnceRecord, OnceTurn};
 pub use persistent_lease::{OnConflict, PersistentLease, PersistentLeaseOptions, PersistentState, PersistentStates};
 pub use prefix_state::{PrefixState, PrefixWatch, watch_prefix, watch_text_prefix};
 pub use queue::{DeadJob, Delayed, Job, JobInfo, JobState, Queue, QueueStats, RunningJob};
+pub use restore::{Restore, RestorePlan, Restored};
 pub use rw_lock::RwLock;
 pub use semaphore::Semaphore;
 pub use shards::{Shard, ShardOwner, ShardOwners, Shards, shard_of};

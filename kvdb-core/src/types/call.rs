@@ -25,6 +25,8 @@ pub struct Info {
     pub(crate) slashes: Slashes,
     pub(crate) compat: Compat,
     pub(crate) turns: Turns,
+    /// The directories whose keys a list of the whole domain returns, or `None` if those keys form no directories.
+    pub(crate) directories: Option<Vec<String>>,
 }
 
 impl Info {
@@ -34,7 +36,16 @@ impl Info {
         details: Vec<(&'static str, String)>,
         turns: Turns,
     ) -> Self {
-        Self { backend, domain, details, wrappers: Vec::new(), slashes: Slashes::Keep, compat: Compat::None, turns }
+        Self {
+            backend,
+            domain,
+            details,
+            wrappers: Vec::new(),
+            slashes: Slashes::Keep,
+            compat: Compat::None,
+            turns,
+            directories: Some(vec![String::new()]),
+        }
     }
 
     /// Returns the name under which the handle stores and lists a key. This only differs from `name` if the
@@ -59,6 +70,9 @@ impl Info {
 pub struct CallOptions {
     /// The timeout for this call. Defaults to the handle's timeout.
     pub timeout: Option<Duration>,
+    /// Whether `lease_info` only has to find out when the lease ends. It then also works on a snapshot, and on a store that
+    /// knows nothing but the lease's TTL.
+    pub(crate) asks_for_expiry: bool,
 }
 
 /// Options for reading a key.
@@ -173,13 +187,15 @@ pub struct SnapshotOptions {
     /// Whether to treat each prefix as a plain string prefix rather than a directory, like
     /// [`Target::TextPrefix`](crate::Target::TextPrefix).
     pub text_prefixes: bool,
+    /// The past revision to show, if any. Requires the `REVISION_READS` capability. Such a snapshot is always a copy.
+    pub at: Option<Revision>,
     /// The timeout for each page. Defaults to the handle's timeout.
     pub timeout: Option<Duration>,
 }
 
 impl Default for SnapshotOptions {
     fn default() -> Self {
-        Self { consistent: true, with_keys: false, text_prefixes: false, timeout: None }
+        Self { consistent: true, with_keys: false, text_prefixes: false, at: None, timeout: None }
     }
 }
 

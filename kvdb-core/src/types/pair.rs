@@ -1,4 +1,4 @@
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
@@ -76,6 +76,9 @@ pub struct KvPair {
     ///
     /// Reads only report the TTL if it is available at no extra cost, so a key may expire even if this is `None`.
     pub ttl: Option<Duration>,
+    /// When the key expires unless its lease is renewed. Only the pairs of a dump have this, and only if the store could
+    /// tell. To fill it in for other pairs, use [`read_expiries`](crate::recipes::read_expiries).
+    pub expires_at: Option<SystemTime>,
     /// The lease that the key is attached to, if any.
     pub lease: Option<LeaseId>,
     /// The revision at which the key was created. It changes when the key is deleted and created again.
@@ -102,6 +105,7 @@ impl KvPair {
             value: value.into(),
             action: KvAction::Unknown,
             ttl: None,
+            expires_at: None,
             lease: None,
             created_index: Revision::ZERO,
             modified_index: Revision::ZERO,
@@ -109,6 +113,12 @@ impl KvPair {
             kvdb_index: Revision::ZERO,
             previous: None,
         }
+    }
+
+    /// Returns whether the key has a lease or a TTL, and so is going to expire.
+    #[must_use]
+    pub const fn is_leased(&self) -> bool {
+        self.lease.is_some() || self.ttl.is_some() || self.expires_at.is_some()
     }
 
     /// Decodes the value as JSON. It may begin with a byte order mark, in UTF-8 or UTF-16, as files from Windows do.

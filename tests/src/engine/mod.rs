@@ -17,6 +17,7 @@ mod absence;
 mod app_calls;
 mod calls;
 mod dumps;
+mod expiring_copies;
 mod foreign_keys;
 mod lease_races;
 mod locks;
@@ -24,6 +25,7 @@ mod mirror_ownership;
 mod mirror_writers;
 mod recipes;
 mod recovery;
+mod restore;
 mod slashes;
 mod text_prefixes;
 mod transactions;
@@ -90,6 +92,8 @@ pub(crate) fn tests(groups: &'static [RunsOn]) -> impl Iterator<Item = &'static 
         recovery::TESTS,
         mirror_ownership::TESTS,
         mirror_writers::TESTS,
+        restore::TESTS,
+        expiring_copies::TESTS,
         foreign_keys::TESTS,
         absence::TESTS,
         dumps::TESTS,

@@ -86,7 +86,7 @@ pub(super) async fn leased(from: Side, to: Side) -> Proof {
     let dying = target.lease(limits.ttl_max.unwrap_or(Duration::from_secs(60))).await?.id;
     target.put("kept", "1").lease(&dying).await?;
     source.put("kept", "1").await?;
-    mirror(&source, &target).await?;
+    run(Mirror::new(&source, &target).delete().make_permanent()).await?;
     for key in ["leased", "kept"] {
         let pair = target.get(key).await?;
         ensure!(pair.is_some_and(|pair| pair.lease.is_none()), "{key} is absent or leased");

@@ -48,7 +48,7 @@ pub fn tests(stores: &[Arc<dyn Store>]) -> Vec<Trial> {
         }
         let mut add = |name: &str, run: Run| add(name, &[Tag::EngineLogic], run);
         add("a prefix is a directory, and nothing beside it is touched", |a, b| Box::pin(each_store::prefix(a, b)));
-        add("leased keys become permanent and go with the source's", |a, b| Box::pin(each_store::leased(a, b)));
+        add("leased keys can become permanent, and go with the source's", |a, b| Box::pin(each_store::leased(a, b)));
         add("a transaction is one commit", |a, b| Box::pin(each_store::transactions(a, b)));
         add("a mirror to its own keys is refused, to other keys it is not", |a, b| {
             Box::pin(each_store::same_store(a, b))

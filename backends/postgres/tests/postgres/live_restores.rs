@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use kvdb_core::recipes::{Condition, Queue, RunningJob, wait_for};
 use kvdb_core::{ErrorKind, Handle, Kvdb as _, KvdbExt, Options};
-use kvdb_test_helpers::{manual, restores};
+use kvdb_test_helpers::restores;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
@@ -163,12 +163,6 @@ async fn reload_of_truncated_tables() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs: postgres; run: soak-load"]
-async fn the_manuals_restore_of_the_rows() {
-    restore_beside_clients(&steps_of_the_manual(), Errors::Transient).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs: postgres; run: soak-timing"]
 async fn restore_into_a_new_database() {
     let script = "dropdb --force shop; createdb shop; sleep 2; psql -q -v ON_ERROR_STOP=1 shop <backup.sql";
@@ -182,17 +176,6 @@ async fn long_restore_into_a_new_database_in_one_transaction() {
     let script = "dropdb --force shop; createdb shop; sleep 2
         psql -q -1 -v ON_ERROR_STOP=1 shop -f backup.sql -c 'SELECT pg_sleep(3)'";
     restore_beside_clients(script, Errors::AlsoMissing).await;
-}
-
-/// Returns the script with which the manual restores only the rows.
-fn steps_of_the_manual() -> String {
-    format!("DATABASE_URL=shop\n{}", first_block("Restoring only the rows"))
-}
-
-/// Returns the first shell block in a section of the manual.
-fn first_block(heading: &str) -> &'static str {
-    let section = PAGE.split_once(&format!("## {heading}\n")).unwrap().1;
-    section.split_once("```sh\n").unwrap().1.split("```").next().unwrap()
 }
 
 /// Returns the page's first inline code that starts with `start`.
@@ -210,147 +193,9 @@ pub(super) fn assert_refused(server: &Postgres, steps: &str, message: &str) {
     assert!(continued.ends_with(&format!("{message}\ncontinued after 1")), "{continued}");
 }
 
-/// Scripts that each leave a useless `backup.dump`.
-const BAD_DUMPS: [&str; 5] = [
-    "rm -f backup.dump",
-    ": >backup.dump",
-    "pg_dump --format=custom --file=backup.dump --schema=public shop",
-    "pg_dump --format=custom --file=backup.dump --schema-only shop",
-    "cp no-keys.dump backup.dump",
-];
-
-/// Prints the keys of `shop`, and the sequences that a dump sets.
-const STATE: &str = "SELECT string_agg(convert_from(key, 'UTF8'), ' ' ORDER BY key),
-    (SELECT last_value FROM kvdb.compacted), (SELECT last_value FROM kvdb.pruned) FROM kvdb.head";
-
-impl Shop {
-    /// Creates a store with the keys `saved` and `newer`. `good.dump` has only `saved`, and `no-keys.dump` has the new store.
-    async fn create_store_and_dumps(&self, level: usize) {
-        self.sql(&create_statements(3).replace('@', "kvdb"));
-        if level == 4 {
-            self.connect().await.close().await.unwrap();
-        }
-        assert_eq!(self.sql("SELECT kvdb.kvdb_level()"), level.to_string());
-        self.run("pg_dump --format=custom --file=no-keys.dump shop").await;
-        self.sql("SELECT kvdb.put(true, 'saved', '1', NULL, NULL, 0); SELECT kvdb.publish()");
-        self.run("pg_dump --format=custom --file=good.dump shop").await;
-        self.sql("SELECT kvdb.put(true, 'newer', '1', NULL, NULL, 0); SELECT kvdb.publish()");
-        self.sql("SELECT setval('kvdb.compacted', 2), setval('kvdb.pruned', 2)");
-    }
-
-    /// Checks that `steps` fail after each script of `mistakes`, and leave the store as it was.
-    async fn assert_harmless(&self, mistakes: &[&str], steps: &str) {
-        for mistake in mistakes {
-            self.run(mistake).await;
-            assert_refused(&self.0, &format!("DATABASE_URL=shop\n{steps}"), "NOT restored: stop here");
-            assert_eq!(self.sql(STATE), "newer saved|2|2", "after `{mistake}`");
-        }
-    }
-
-    async fn assert_restores(&self, steps: &str) {
-        let output = self.run(&format!("cp good.dump backup.dump\nDATABASE_URL=shop\n{steps}")).await;
-        assert_eq!(output.lines().last(), Some("restored"));
-        assert_eq!(self.sql(STATE), "saved|1|1");
-    }
-}
-
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs: postgres; run: gate"]
-async fn the_manual_replaces_the_rows_only_with_a_dump_that_has_keys() {
-    let shop = Shop::without_tables().await;
-    let steps = first_block("Restoring only the rows");
-    let only_psql = steps.split_once("backup.dump &&").unwrap().1;
-    let from_plain = format!("{} &&{only_psql}", inline_code("grep "));
-    let truncate = "pg_restore --data-only --file=good.sql good.dump; sed '/setval/,$d' good.sql >rows.sql";
-    for level in [4, 3] {
-        shop.create_store_and_dumps(level).await;
-        shop.assert_harmless(&BAD_DUMPS, steps).await;
-        shop.assert_harmless(&["rm rows.sql", ": >rows.sql"], only_psql).await;
-        shop.assert_harmless(&[truncate], &from_plain).await;
-        shop.assert_restores(steps).await;
-        shop.assert_restores(&from_plain).await;
-        shop.sql("DROP SCHEMA kvdb CASCADE");
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs: postgres; run: gate"]
-async fn the_manual_replaces_the_schema_only_with_a_dump_that_has_keys() {
-    let shop = Shop::without_tables().await;
-    let steps = first_block("Restoring only the store");
-    shop.create_store_and_dumps(4).await;
-    shop.assert_harmless(&BAD_DUMPS, steps).await;
-    shop.assert_restores(steps).await;
-
-    // The steps also repair a restore that was interrupted before it created the indexes.
-    shop.sql("DROP SCHEMA kvdb CASCADE");
-    shop.run("pg_restore --section=pre-data --section=data --dbname=shop good.dump").await;
-    shop.assert_restores(steps).await;
-    assert_eq!(shop.connect().await.count("").await.unwrap(), 1);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs: postgres; run: gate"]
-async fn the_manual_leaves_the_default_database_alone_if_a_variable_is_unset() {
-    let shop = Shop::without_tables().await;
-    shop.create_store_and_dumps(4).await;
-    for heading in ["Restoring only the store", "Restoring only the rows"] {
-        let scripts = manual::without_each_variable(first_block(heading));
-        assert!(!scripts.is_empty(), "{heading}");
-        for script in scripts {
-            shop.assert_harmless(&["cp good.dump backup.dump"], &format!("PGDATABASE=shop\n{script}")).await;
-        }
-    }
-}
-
-/// The checks accept a dump with any keys, such as that of another app.
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs: postgres; run: gate"]
-async fn the_manual_keeps_a_dump_of_the_store_that_it_replaces() {
-    let shop = Shop::without_tables().await;
-    for heading in ["Restoring only the store", "Restoring only the rows"] {
-        shop.create_store_and_dumps(4).await;
-        shop.assert_restores(first_block(heading)).await;
-        shop.run("mv before-restoring-*.dump backup.dump").await;
-        shop.run(&format!("DATABASE_URL=shop\n{}", first_block(heading))).await;
-        assert_eq!(shop.sql(STATE), "newer saved|2|2", "{heading}");
-        shop.run("rm before-restoring-*.dump").await;
-        shop.sql("DROP SCHEMA kvdb CASCADE");
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs: postgres; run: gate"]
-async fn the_manual_replaces_the_database_only_with_a_dump_that_has_keys() {
-    let shop = Shop::without_tables().await;
-    let steps = format!("dropdb --if-exists shop_restored\n{}", first_block("Restoring a database"));
-    shop.create_store_and_dumps(4).await;
-    shop.assert_harmless(&BAD_DUMPS, &steps).await;
-    let without_log = "pg_dump --format=custom --file=backup.dump --exclude-table-data=kvdb.log shop";
-    shop.assert_harmless(&[without_log], &steps).await;
-    shop.assert_restores(&steps).await;
-    assert_eq!(shop.0.psql(0, "shop_old", STATE).unwrap(), "newer saved|2|2");
-    assert_eq!(shop.connect().await.count("").await.unwrap(), 1);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs: postgres; run: gate"]
-async fn the_manuals_relaxed_check_needs_a_store_but_no_keys() {
-    let shop = Shop::without_tables().await;
-    for heading in ["Restoring a database", "Restoring only the store", "Restoring only the rows"] {
-        let block = first_block(heading).replace(inline_code("FROM kvdb.meta,"), "FROM kvdb.meta");
-        let steps = format!("dropdb --if-exists shop_restored\nDATABASE_URL=shop\n{block}");
-        shop.create_store_and_dumps(3).await;
-        shop.assert_harmless(&["pg_dump --format=custom --file=backup.dump --schema-only shop"], &steps).await;
-        shop.run(&format!("cp no-keys.dump backup.dump\n{steps}")).await;
-        assert_eq!(shop.sql("SELECT count(*) FROM kvdb.head"), "0", "{heading}");
-        shop.sql("DROP SCHEMA kvdb CASCADE");
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs: postgres; run: gate"]
-async fn leases_expire_after_the_manuals_restore_into_a_new_store() {
+async fn leases_expire_after_the_rows_were_loaded_into_a_new_store() {
     let shop = Shop::without_tables().await;
     let old = shop.connect().await;
     old.put("setting", "1").await.unwrap();
@@ -360,7 +205,9 @@ async fn leases_expire_after_the_manuals_restore_into_a_new_store() {
     shop.run("dropdb --force shop; createdb shop").await;
     shop.connect().await.close().await.unwrap();
 
-    shop.run(&steps_of_the_manual()).await;
+    shop.sql("TRUNCATE kvdb.log, kvdb.meta, kvdb.head, kvdb.flushed, kvdb.leases, kvdb.deadlines, kvdb.lost");
+    shop.run("pg_restore --data-only --schema=kvdb --dbname=shop backup.dump").await;
+    shop.sql(inline_code("UPDATE kvdb.meta"));
 
     let kv = shop.connect().await;
     assert_eq!(kv.count("").await.unwrap(), 2);

@@ -81,6 +81,7 @@ pub(crate) fn pair(entry: Entry, key: String, action: KvAction, index: Revision)
         value: entry.value,
         action,
         ttl: entry.ttl,
+        expires_at: None,
         lease: entry.lease,
         created_index: entry.created,
         modified_index: entry.modified,

@@ -143,6 +143,9 @@ impl Leases {
 
     pub(crate) async fn lease_info(&self, lease: &LeaseId, options: CallOptions) -> Result<LeaseInfo> {
         self.core.ensure_open()?;
+        if options.asks_for_expiry {
+            return self.core.lease_expiry(lease, options).await;
+        }
         self.core.require(Capabilities::LEASE_INFO)?;
         let mut info = self.core.deadline(options.timeout).read(|| self.core.backend.lease_info(lease)).await?;
         let visible = |key: &String| {
@@ -242,6 +245,15 @@ impl Leases {
         let lost = join_all(lost.into_iter().map(|lease| revoke(lease, Some(AFTER_LOSS))));
         let (revoked, _) = tokio::join!(join_all(leases.into_iter().map(|lease| revoke(lease, None))), lost);
         revoked.into_iter().collect()
+    }
+}
+
+impl Core {
+    /// Returns the times of a lease, without its keys. Without LEASE_INFO, a backend may report the TTL as remaining.
+    pub(crate) async fn lease_expiry(&self, lease: &LeaseId, options: CallOptions) -> Result<LeaseInfo> {
+        self.ensure_open()?;
+        let info = self.deadline(options.timeout).read(|| self.backend.lease_info(lease)).await?;
+        Ok(LeaseInfo::new(info.granted, info.remaining, Vec::new()))
     }
 }
 

@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 use futures_util::StreamExt;
 
 use super::core::Core;
+use super::domain::directory;
 use super::keys::ListedNames;
 use crate::types::GoStore;
 use crate::{Capabilities, Entry, KeyRange, KvPair, Operation, Read, Result, Revision, Scan, SnapshotOptions, Target};
@@ -45,6 +46,8 @@ pub struct Snapshot {
     /// The portworx/kvdb store whose key format `snap_put` follows.
     go_store: GoStore,
     frozen: Frozen,
+    /// The directories that the snapshot has in full, or `None` if it has other keys too.
+    directories: Option<Vec<String>>,
     store: Arc<Core>,
     /// Created by the first read, so that taking a snapshot only costs a pin.
     core: Arc<OnceLock<Arc<Core>>>,
@@ -80,7 +83,15 @@ impl Snapshot {
     /// Marks this snapshot as taken of `source`, so that it refuses the reads that `source` refuses.
     pub(super) fn taken_of(mut self, source: &Self) -> Self {
         self.frozen.narrow_to(&source.frozen);
-        self
+        Self { directories: None, store: Arc::clone(&source.store), ..self }
+    }
+
+    pub(super) fn directories(&self) -> Option<&[String]> {
+        self.directories.as_deref()
+    }
+
+    pub(super) fn store(&self) -> &Core {
+        &self.store
     }
 
     pub(super) fn core(&self) -> &Arc<Core> {
@@ -162,7 +173,11 @@ impl Core {
         }
         let ranges = without_overlaps(ranges);
         let mut later_reads = Vec::new();
-        let (revision, base) = match self.backend.pin() {
+        if options.at.is_some() {
+            self.require(Capabilities::REVISION_READS)?;
+        }
+        let pin = if options.at.is_none() { self.backend.pin() } else { None };
+        let (revision, base) = match pin {
             Some(pin) => (pin.revision, Base::Pinned { backend: Arc::clone(&self.backend), pin }),
             None => {
                 let copied = self.copy(&ranges, &options).await?;
@@ -179,7 +194,18 @@ impl Core {
         };
         let frozen = Frozen::new(&*self.backend, revision, ranges, base);
         let store = Arc::clone(self);
-        Ok(Snapshot { revision, later_reads, go_store: GoStore::Other, frozen, store, core: Arc::default() })
+        let names = if prefixes.is_empty() { &[""] } else { prefixes };
+        let directories = (!options.text_prefixes && !options.with_keys)
+            .then(|| names.iter().map(|name| directory(&self.domain.slashes.name(name)).into_owned()).collect());
+        Ok(Snapshot {
+            revision,
+            later_reads,
+            go_store: GoStore::Other,
+            frozen,
+            directories,
+            store,
+            core: Arc::default(),
+        })
     }
 
     /// Copies all ranges at one revision, using reads at a past revision if the store supports them, or else one list
@@ -197,7 +223,7 @@ impl Core {
         };
         let mut copied = Copied::default();
         for (index, range) in listed.iter().enumerate() {
-            let at = (options.consistent && reads_past && index > 0).then_some(copied.revision);
+            let at = options.at.or((options.consistent && reads_past && index > 0).then_some(copied.revision));
             let scan = Scan { read: Read { at, ..Read::default() }, page_bytes: COPIED_PAGE, ..Scan::default() };
             let mut pages = self.raw_pages(range, &scan, self.deadline(options.timeout));
             let mut revision = None;
@@ -212,7 +238,7 @@ impl Core {
                     copied.entries.extend(page.entries);
                 }
             }
-            let revision = revision.unwrap_or_default();
+            let revision = options.at.or(revision).unwrap_or_default();
             if index == 0 {
                 copied.revision = revision;
             } else if revision > copied.revision {

@@ -1,7 +1,7 @@
 //! Compares all keys of both stores and writes the differences.
 
-use super::batch::{Batch, is_same};
 use super::decision::Refusal;
+use super::leased::is_same;
 use super::names::Names;
 use super::position::{Position, Witness};
 use super::route::Route;
@@ -9,6 +9,7 @@ use super::run::{Run, Stop, stop_for_names_error, stop_for_source_error};
 use super::survey::{Expectation, Survey};
 use super::target::Target;
 use super::{MirrorPreview, MirrorReason, MirrorStage};
+use crate::recipes::batch::Batch;
 use crate::recipes::sorted::{Side, Sorted, next};
 use crate::{KvPair, Kvdb, Result, Revision, Snapshot};
 
@@ -85,6 +86,7 @@ impl Run {
                 target.commit(&mut Batch::default(), &position).await?;
                 self.report();
                 self.is_whole = true;
+                self.leased.begin(true);
                 position
             }
         };
@@ -119,6 +121,7 @@ impl Run {
                     target.expect(&ours.key, Revision::ZERO);
                     (ours.key, Some(Some(ours.value)))
                 }
+                Side::Right(theirs) if theirs.is_leased() && self.leased.skips() => (theirs.key, None),
                 Side::Right(theirs) => {
                     let deletion = target.expect(&theirs.key, theirs.modified_index).then_some(None);
                     (theirs.key, deletion)
@@ -156,8 +159,8 @@ impl Run {
         let route = &self.route;
         let own = target.own().clone();
         let preview = match snapshot {
-            Some(snapshot) => MirrorPreview::new(route, own, snapshot, None, self.leased.skips),
-            None => MirrorPreview::new(route, own, &route.from, Some(revision), self.leased.skips),
+            Some(snapshot) => MirrorPreview::new(route, own, snapshot, None, self.leased.policy),
+            None => MirrorPreview::new(route, own, &route.from, Some(revision), self.leased.policy),
         };
         Survey::of(preview.await?, expected).await
     }
@@ -182,8 +185,8 @@ impl Run {
     /// Reads the source's key names from `snapshot` if there is one, and otherwise at `revision`.
     pub(super) async fn names(&mut self, snapshot: Option<&Snapshot>, revision: Revision) -> Result<Names> {
         match snapshot {
-            Some(snapshot) => Names::read(&self.route, snapshot, None, self.leased.skips).await,
-            None => Names::read(&self.route, &self.route.from, Some(revision), self.leased.skips).await,
+            Some(snapshot) => Names::read(&self.route, snapshot, None, self.leased.skips()).await,
+            None => Names::read(&self.route, &self.route.from, Some(revision), self.leased.skips()).await,
         }
     }
 }

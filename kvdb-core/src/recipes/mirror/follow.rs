@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::batch::Batch;
 use super::position::{Position, Witness};
 use super::run::{Run, Stop, stop_for_names_error, stop_for_source_error};
 use super::tail::Tail;
 use super::target::Target;
 use super::{MirrorReason, MirrorStage, loss, two_way};
+use crate::recipes::batch::Batch;
 use crate::{
     Capabilities, Error, ErrorKind, Handle, Kvdb, ListOptions, LockGuard, Result, Revision, Snapshot, WatchOptions,
     WatchStart,
@@ -21,19 +21,20 @@ use crate::{
 const KEEP: Duration = Duration::from_secs(10);
 
 impl Run {
-    /// Applies the source's changes after `position`. With `once`, stops at the source's current revision.
+    /// Applies the source's changes after `position`. With `once`, stops at the source's current revision, and returns
+    /// the position there.
     pub(super) async fn follow(
         &mut self,
         target: &mut Target,
         mut position: Position,
         snapshot: Option<Snapshot>,
         lock: &LockGuard,
-    ) -> Result<(), Stop> {
+    ) -> Result<Position, Stop> {
         self.progress.revision = position.revision;
         // This run has just copied every key, which is all that `once` needs. The source may have compacted its history
         // since.
         if self.settings.once && (snapshot.is_some() || self.is_whole) {
-            return Ok(());
+            return Ok(position);
         }
         let now = present(&self.route.from, &self.route.prefix).await?;
         if snapshot.is_none() && position.revision > now {
@@ -41,7 +42,7 @@ impl Run {
         }
         let end = self.settings.once.then_some(now);
         if end.is_some_and(|end| position.revision >= end) {
-            return Ok(());
+            return Ok(position);
         }
         let mut names = self.names(snapshot.as_ref(), position.revision).await.map_err(stop_for_names_error)?;
         self.enter(MirrorStage::Following);
@@ -105,7 +106,7 @@ impl Run {
             self.progress.revision = reached;
             self.report();
             if done {
-                return Ok(());
+                return Ok(position);
             }
         }
     }
@@ -118,7 +119,7 @@ impl Run {
 
     /// Commits a batch with a position, and adds it to the progress.
     async fn commit(&mut self, target: &mut Target, mut batch: Batch, position: &Position) -> Result<()> {
-        target.commit(&mut batch, position).await?;
+        target.commit(&mut batch, &Position { expiring: self.leased.expiring(), ..position.clone() }).await?;
         let (copied, deleted, bytes) = batch.counts();
         self.progress.copied += copied;
         self.progress.deleted += deleted;

@@ -1,49 +1,101 @@
 //! Tracks the source keys that have a lease or a TTL.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 
+use super::Settings;
 use crate::KvPair;
-use crate::recipes::Queue;
 use crate::recipes::sorted::Side;
+use crate::recipes::{LeasedKeys, Queue};
+
+/// How a run treats leased keys.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Policy {
+    /// Like any other key, so the copy is permanent until the mirror deletes it.
+    #[default]
+    Copy,
+    /// As if the source did not have them.
+    Skip,
+    /// They are put aside, and copied with a TTL at the end of the run.
+    Expire,
+}
+
+impl Policy {
+    pub(super) const fn of(settings: &Settings) -> Self {
+        match settings.leased {
+            LeasedKeys::Skip => Self::Skip,
+            LeasedKeys::Expire if settings.once => Self::Expire,
+            LeasedKeys::Expire | LeasedKeys::MakePermanent => Self::Copy,
+        }
+    }
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Leased {
-    /// Whether the mirror treats leased keys as missing.
-    pub(super) skips: bool,
+    pub(super) policy: Policy,
     /// The leased keys that this run has read and that still exist, excluding queue claims.
     keys: HashSet<String>,
+    /// With [`Policy::Expire`], the pairs that this pass has put aside.
+    aside: BTreeMap<String, KvPair>,
+    /// Whether the source has no other leased keys up to the position.
+    pub(super) has_all: bool,
 }
 
 impl Leased {
-    pub(super) fn new(skips: bool) -> Self {
-        Self { skips, ..Self::default() }
+    pub(super) fn new(policy: Policy) -> Self {
+        Self { policy, ..Self::default() }
+    }
+
+    pub(super) fn skips(&self) -> bool {
+        self.policy == Policy::Skip
     }
 
     pub(super) fn count(&self) -> u64 {
         self.keys.len() as u64
     }
 
-    /// Records the new state of a key. Returns whether the target should have the key.
-    pub(super) fn admit(&mut self, pair: &KvPair, exists: bool) -> bool {
-        let is_leased = exists && is_leased(pair);
-        if is_leased && !Queue::is_claim(&pair.key) {
-            self.keys.insert(pair.key.clone());
-        } else {
-            self.keys.remove(&pair.key);
-        }
-        exists && !(is_leased && self.skips)
+    /// Forgets the pairs that were put aside.
+    pub(super) fn begin(&mut self, has_all: bool) {
+        self.aside.clear();
+        self.has_all = has_all;
     }
 
-    /// Makes a skipped source key look absent in a comparison.
+    pub(super) fn aside(&self) -> Vec<KvPair> {
+        self.aside.values().cloned().collect()
+    }
+
+    /// Returns the value of [`Position::expiring`](super::position::Position::expiring).
+    pub(super) fn expiring(&self) -> Option<bool> {
+        (self.policy == Policy::Expire).then_some(!self.has_all || !self.aside.is_empty())
+    }
+
+    /// Records the new state of a key, and returns the policy for this change.
+    pub(super) fn note(&mut self, pair: &KvPair, exists: bool) -> Policy {
+        if !exists || !pair.is_leased() {
+            self.keys.remove(&pair.key);
+            self.aside.remove(&pair.key);
+            return Policy::Copy;
+        }
+        if !Queue::is_claim(&pair.key) {
+            self.keys.insert(pair.key.clone());
+        }
+        if self.policy == Policy::Expire {
+            self.aside.insert(pair.key.clone(), pair.clone());
+        }
+        self.policy
+    }
+
+    /// Removes a source key that is not copied now from a comparison.
     pub(super) fn filter(&mut self, side: Side) -> Option<Side> {
-        match side {
-            Side::Left(ours) if !self.admit(&ours, true) => None,
-            Side::Both(ours, theirs) if !self.admit(&ours, true) => Some(Side::Right(theirs)),
-            side => Some(side),
+        let (Side::Left(ours) | Side::Both(ours, _)) = &side else { return Some(side) };
+        match (self.note(ours, true), side) {
+            (Policy::Copy, side) => Some(side),
+            (Policy::Skip, Side::Both(_, theirs)) => Some(Side::Right(theirs)),
+            _ => None,
         }
     }
 }
 
-pub(super) fn is_leased(pair: &KvPair) -> bool {
-    pair.lease.is_some() || pair.ttl.is_some()
+/// Returns whether the target has a permanent copy of the source's pair.
+pub(super) fn is_same(source: &KvPair, target: &KvPair) -> bool {
+    source.value == target.value && target.lease.is_none()
 }

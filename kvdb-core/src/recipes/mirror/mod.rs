@@ -24,9 +24,9 @@
 use std::fmt;
 use std::time::Duration;
 
-mod batch;
 mod copy;
 mod decision;
+mod expiring;
 mod follow;
 mod leased;
 mod loss;
@@ -49,6 +49,7 @@ pub use progress::{MirrorProgress, MirrorReason, MirrorStage};
 use route::Route;
 use run::Run;
 
+use super::LeasedKeys;
 use crate::{Handle, Result};
 
 /// Copies a directory from one store (the source) to another (the target), and keeps the copy up to date.
@@ -65,9 +66,11 @@ use crate::{Handle, Result};
 /// ([contract 13.40](crate::contract#13.40)). It fails if the source has a different value for such a key, and otherwise
 /// leaves the key alone.
 ///
-/// Keys keep their names, relative to each store's domain. Leased keys are copied as permanent keys, and are deleted
-/// when the source deletes them. Keys in `_kvdb` are not mirrored. Each source transaction is applied to the target in
-/// a single commit if it is small enough, and transactions in quick succession may be combined.
+/// Keys keep their names, relative to each store's domain. Keys in `_kvdb` are not mirrored. Each source transaction is
+/// applied to the target in a single commit if it is small enough, and transactions in quick succession may be combined.
+///
+/// A mirror that follows the source copies a leased key as a permanent key, and deletes it when the source does. With
+/// [`Mirror::once`], the copy gets the time that the key has left instead ([contract 9.11](crate::contract#9.11)).
 ///
 /// If the target has `trim_slashes`, the copies get trimmed names, and the mirror keeps all source key names in memory.
 /// If the target lists keys that its handle cannot address, the mirror logs a warning and skips them.
@@ -115,7 +118,7 @@ struct Settings {
     once: bool,
     compare: bool,
     delete: bool,
-    skip_leased: bool,
+    leased: LeasedKeys,
     counted: bool,
     id: Option<String>,
     ttl: Option<Duration>,
@@ -141,6 +144,8 @@ impl Mirror {
     ///
     /// If the target lacks the history since the last run, as Consul and ZooKeeper always do, the run reads both
     /// directories to check that no copy is missing.
+    ///
+    /// Every such run ends by copying all keys that have a lease or a TTL, each with the time that it has left.
     pub fn once(mut self) -> Self {
         self.settings.once = true;
         self
@@ -182,7 +187,8 @@ impl Mirror {
     }
 
     /// Treats keys with a lease or a TTL as if the source did not have them. To delete the copies that an earlier run has
-    /// written, also set [`Mirror::compare`].
+    /// written, also set [`Mirror::compare`]. The mirror then deletes no leased key of the target, even with
+    /// [`Mirror::delete`].
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -193,7 +199,13 @@ impl Mirror {
     /// # Ok(()) }
     /// ```
     pub fn skip_leased(mut self) -> Self {
-        self.settings.skip_leased = true;
+        self.settings.leased = LeasedKeys::Skip;
+        self
+    }
+
+    /// With [`Mirror::once`], copies keys that have a lease or a TTL as permanent keys, which outlive their originals.
+    pub fn make_permanent(mut self) -> Self {
+        self.settings.leased = LeasedKeys::MakePermanent;
         self
     }
 
@@ -248,7 +260,8 @@ impl Mirror {
     /// other [common errors](crate::Kvdb#errors), such as `Closed`, or any of the following:
     ///
     /// - `InvalidArgument`: The source and the target overlap in the same store, a key is invalid in the target, or two
-    ///   keys would have the same name there.
+    ///   keys would have the same name there. With `once`, the copy of a leased key cannot expire; the permanent keys have
+    ///   been copied by then.
     /// - `LockTimeout`: Another mirror still holds the lock after the time set by [`Mirror::wait`].
     /// - `NotEmpty`: The run would delete or overwrite protected keys (see [`Mirror::delete`]). If the target's
     ///   `trim_slashes` option has changed, all its keys are protected unless you set `compare` or `delete`.

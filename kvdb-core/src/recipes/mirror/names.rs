@@ -5,10 +5,9 @@
 
 use std::collections::HashMap;
 
-use super::batch::{Batch, Room};
-use super::leased::is_leased;
 use super::route::Route;
 use crate::key_text::{escape, order};
+use crate::recipes::batch::{Batch, Room};
 use crate::recipes::sorted::{Side, Sorted};
 use crate::types::Slashes;
 use crate::{Error, KvPair, Kvdb, KvdbExt as _, Result, Revision};
@@ -44,7 +43,7 @@ impl Names {
         let mut names = Self { trims: true, folder: trimmed(&route.prefix), ..Self::default() };
         let mut source = Sorted::new(source, &route.directory(), None, at)?.keys_only(!skips_leased);
         while let Some(pair) = source.pop().await? {
-            if !(skips_leased && is_leased(&pair)) {
+            if !(skips_leased && pair.is_leased()) {
                 names.add(&pair.key)?;
             }
         }

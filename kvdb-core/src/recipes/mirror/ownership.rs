@@ -7,7 +7,6 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use super::leased::is_leased;
 use super::position::{Position, fingerprint};
 use super::replay::Replay;
 use super::revisions::Revisions;
@@ -89,7 +88,7 @@ impl Ownership {
     }
 
     /// Reads what others have written to the target up to `last`.
-    pub(super) async fn review(&mut self, route: &Route, last: Revision, skips_leased: bool) -> Result<Copies> {
+    pub(super) async fn review(&mut self, route: &Route, last: Revision, ignores_leased: bool) -> Result<Copies> {
         // The revision of each key's last foreign write, or `None` if that was a deletion.
         let mut written = HashMap::new();
         let note = |event: Event| {
@@ -102,7 +101,7 @@ impl Ownership {
         if replay.run(note).await? {
             let mut foreign: BTreeSet<Revision> = written.values().flatten().copied().collect();
             foreign.extend(folder_revision(route).await?);
-            if is_any_mirrored(route, written.into_keys().collect(), skips_leased).await? {
+            if is_any_mirrored(route, written.into_keys().collect(), ignores_leased).await? {
                 copies = Copies::Changed;
             } else if self.is_intact {
                 copies = Copies::Intact;
@@ -116,11 +115,11 @@ impl Ownership {
     }
 
     /// Closes the gaps up to `last` if many have accumulated. Returns `false` if other writers' keys keep too many open.
-    pub(super) async fn tidy(&mut self, route: &Route, last: Revision, skips_leased: bool) -> Result<bool> {
+    pub(super) async fn tidy(&mut self, route: &Route, last: Revision, ignores_leased: bool) -> Result<bool> {
         if self.own.spans() < self.gaps_after_review + GAPS_PER_REVIEW && self.own.spans() <= MOST_GAPS {
             return Ok(true);
         }
-        self.review(route, last, skips_leased).await?;
+        self.review(route, last, ignores_leased).await?;
         if self.own.spans() < self.gaps_after_listing + GAPS_PER_LISTING && self.own.spans() <= MOST_GAPS {
             return Ok(true);
         }
@@ -148,14 +147,15 @@ impl Ownership {
     }
 }
 
-/// Returns whether one of these keys of the target may be the copy of a key that the source has now.
-async fn is_any_mirrored(route: &Route, keys: Vec<String>, skips_leased: bool) -> Result<bool> {
+/// Returns whether one of these keys of the target may be the copy of a key that the source has now. The keys that are
+/// leased in the source don't count if the mirror skips them, or writes them anew in every run.
+async fn is_any_mirrored(route: &Route, keys: Vec<String>, ignores_leased: bool) -> Result<bool> {
     // A trimmed name does not reveal the name of its source.
     if keys.is_empty() || route.target_trims() {
         return Ok(!keys.is_empty());
     }
     match route.from.get_many(keys).await {
-        Ok(pairs) => Ok(pairs.iter().flatten().any(|pair| !(skips_leased && is_leased(pair)))),
+        Ok(pairs) => Ok(pairs.iter().flatten().any(|pair| !(ignores_leased && pair.is_leased()))),
         // The source rejects one of the names, which says nothing about the others.
         Err(error) if matches!(error.kind(), ErrorKind::InvalidArgument | ErrorKind::TooLarge { .. }) => Ok(true),
         Err(error) => Err(error),

@@ -1,13 +1,15 @@
 //! A preview of the changes that a comparison would make in the target.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use super::Mirror;
-use super::batch::is_same;
-use super::leased::Leased;
+use super::leased::is_same;
+use super::leased::{Leased, Policy};
 use super::names::Names;
 use super::revisions::Revisions;
 use super::route::Route;
+use crate::recipes::Queue;
 use crate::recipes::sorted::{Side, Sorted, next};
 use crate::{Info, KvPair, Kvdb, Result, Revision};
 
@@ -33,7 +35,9 @@ pub struct MirrorPreview<'a> {
     target: Sorted<'a>,
     /// The revisions at which the mirror's copies were written.
     own: Revisions,
-    leased: Leased,
+    pub(super) leased: Leased,
+    /// The revisions of other writers' keys that need no change, but must not count as copies.
+    pub(super) spared: BTreeSet<Revision>,
     names: Names,
     target_info: Info,
 }
@@ -74,10 +78,10 @@ impl Mirror {
     /// a run, a preview does not detect whether the source and the target overlap.
     pub fn preview(&self) -> impl Future<Output = Result<MirrorPreview<'_>>> + Send {
         let route = &self.route;
-        let skips_leased = self.settings.skip_leased;
+        let policy = Policy::of(&self.settings);
         async move {
             let own = route.stored().await?.map(|stored| stored.ownership.own().clone());
-            MirrorPreview::new(route, own.unwrap_or_default(), &route.from, None, skips_leased).await
+            MirrorPreview::new(route, own.unwrap_or_default(), &route.from, None, policy).await
         }
     }
 }
@@ -96,16 +100,17 @@ impl<'a> MirrorPreview<'a> {
         own: Revisions,
         from: &'a dyn Kvdb,
         at: Option<Revision>,
-        skips_leased: bool,
+        policy: Policy,
     ) -> Result<Self> {
         let to = &route.to;
-        let mut names = Names::read(route, from, at, skips_leased).await?;
+        let mut names = Names::read(route, from, at, policy == Policy::Skip).await?;
         names.read_copies(route, "").await?;
         Ok(Self {
             source: Sorted::new(from, &route.directory(), None, at)?,
             target: Sorted::new(to, &route.directory(), None, None)?,
             own,
-            leased: Leased::new(skips_leased),
+            leased: Leased::new(policy),
+            spared: BTreeSet::new(),
             names,
             target_info: to.info(),
         })
@@ -130,8 +135,22 @@ impl<'a> MirrorPreview<'a> {
 
     pub(super) async fn next_difference(&mut self) -> Result<Option<Difference>> {
         while let Some(side) = next(&mut self.source, &mut self.target).await? {
-            let Some(side) = self.leased.filter(side).and_then(|side| self.names.pair_up(side)) else { continue };
+            let expires = |pair: &KvPair| pair.is_leased() && self.leased.policy == Policy::Expire;
+            let is_expiring = matches!(&side, Side::Left(ours) | Side::Both(ours, _) if expires(ours));
+            let side = if is_expiring { Some(side) } else { self.leased.filter(side) };
+            let Some(side) = side.and_then(|side| self.names.pair_up(side)) else { continue };
             return Ok(Some(match side {
+                Side::Left(ours) if is_expiring && Queue::is_claim(&ours.key) => continue,
+                Side::Both(ours, theirs) if is_expiring && ours.value == theirs.value => {
+                    if self.spare(&theirs) || theirs.is_leased() {
+                        continue;
+                    }
+                    self.replacing(theirs, Some(ours))
+                }
+                Side::Right(theirs) if theirs.is_leased() && self.leased.skips() => {
+                    self.spare(&theirs);
+                    continue;
+                }
                 Side::Both(ours, theirs) if is_same(&ours, &theirs) => continue,
                 Side::Left(ours) => {
                     let key = self.target_info.stored_name(&ours.key).into_owned();
@@ -143,6 +162,13 @@ impl<'a> MirrorPreview<'a> {
             }));
         }
         Ok(None)
+    }
+
+    /// Returns whether another writer wrote this key of the target, and remembers it if so.
+    fn spare(&mut self, target: &KvPair) -> bool {
+        let is_foreign = !self.own.contains(target.modified_index);
+        self.spared.extend(is_foreign.then_some(target.modified_index));
+        is_foreign
     }
 
     fn replacing(&self, target: KvPair, source: Option<KvPair>) -> Difference {

@@ -16,8 +16,7 @@ pub struct MirrorProgress {
     pub copied: u64,
     /// The number of keys that were deleted from the target.
     pub deleted: u64,
-    /// How many of the keys read had a lease or a TTL, not counting queue claims. These keys are copied as permanent
-    /// keys, unless you exclude them with [`Mirror::skip_leased`](crate::recipes::Mirror::skip_leased).
+    /// How many of the keys read had a lease or a TTL, not counting queue claims.
     pub leased: u64,
     /// The total size of the keys and values written, in bytes.
     pub bytes: u64,
@@ -70,6 +69,8 @@ pub enum MirrorReason {
     TrimmingChanged,
     /// Other writers have changed or deleted copies in the target, or the target cannot show that they haven't.
     TargetChanged,
+    /// The last run gave the copies of leased keys a TTL, and this one does not.
+    ExpiringCopies,
 }
 
 impl MirrorReason {
@@ -101,6 +102,7 @@ impl MirrorReason {
             Self::Asked => "comparing all keys, as requested",
             Self::TrimmingChanged => "the target's `trim_slashes` has changed; comparing all keys",
             Self::TargetChanged => "others may have changed the target; comparing all keys",
+            Self::ExpiringCopies => "the last run made the copies of leased keys expire; comparing all keys",
             Self::NameClash => "a trimmed name may belong to another key; comparing all keys",
         }
     }

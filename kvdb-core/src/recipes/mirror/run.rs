@@ -4,10 +4,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::batch::Batch;
 use super::copy::Comparison;
 use super::decision::{Decision, Facts, Refusal, Stored, decide};
-use super::leased::Leased;
+use super::leased::{Leased, Policy};
 use super::loss::Lineage;
 use super::ownership::Copies;
 use super::position::Position;
@@ -16,6 +15,7 @@ use super::survey::{Expectation, MissingCopy};
 use super::target::Target;
 use super::{Mirror, MirrorProgress, MirrorReason, MirrorStage, OnProgress, Settings, loss, two_way};
 use crate::engine::for_recipes::Deadline;
+use crate::recipes::batch::Batch;
 use crate::{Error, ErrorKind, Kvdb, LockGuard, LockLayout, LockOptions, Result, Retry, Revision};
 
 /// How long the lock outlives a crash, if the target grants it.
@@ -49,7 +49,7 @@ pub(super) struct Run {
 impl Run {
     pub(super) fn new(Mirror { route, settings, on_progress }: Mirror) -> Self {
         Self {
-            leased: Leased::new(settings.skip_leased),
+            leased: Leased::new(Policy::of(&settings)),
             pending_comparison: settings.compare.then_some(MirrorReason::Asked),
             route,
             settings,
@@ -196,6 +196,11 @@ impl Run {
     /// Makes one pass, which either resumes from the stored position or starts at the first key.
     async fn pass(&mut self, target: &mut Target, lock: &LockGuard) -> Result<(), Stop> {
         let position = target.read_position().await?;
+        let expiring = position.as_ref().and_then(|position| position.expiring);
+        self.leased.begin(expiring == Some(false));
+        if expiring == Some(true) && self.leased.policy != Policy::Expire {
+            self.pending_comparison.get_or_insert(MirrorReason::ExpiringCopies);
+        }
         let facts = self.gather_facts(target.has_position(), position.as_ref()).await?;
         if let Some(stored) = position.as_ref().filter(|stored| stored.loss != facts.loss) {
             let mut marked = stored.clone();
@@ -209,7 +214,7 @@ impl Run {
         let expected = Expectation {
             is_exact: position.is_none() || self.pending_comparison == Some(MirrorReason::Asked),
             copied: complete.filter(|it| it.trim_slashes == Some(facts.target_trims)).map(|it| it.revision),
-            has_every_key: !self.settings.skip_leased,
+            has_every_key: expiring.map_or(self.leased.policy == Policy::Copy, |expiring| !expiring),
             missing_copy: match copies {
                 _ if self.is_source_confirmed => MissingCopy::Deleted,
                 Copies::Intact => MissingCopy::Restored,
@@ -244,7 +249,8 @@ impl Run {
             self.has_warned_of_two_way = true;
             tracing::warn!(target: "kvdb::notice", "{}", two_way::ADVICE);
         }
-        self.follow(target, position, snapshot, lock).await
+        let position = self.follow(target, position, snapshot, lock).await?;
+        self.copy_leased(target, &position).await
     }
 
     /// Returns whether the target still has the copies that the position accounts for. If its history doesn't tell, only a

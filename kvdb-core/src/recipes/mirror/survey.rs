@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::decision::COMPARE_ADVICE;
-use super::leased::is_leased;
+use super::leased::Policy;
 use super::preview::Difference;
 use super::{MirrorAction, MirrorPreview};
 use crate::{Error, ErrorKind, KvPair, Result, Revision, key_text};
@@ -92,8 +92,9 @@ impl Survey {
         let mut survey = Self::default();
         while let Some(difference) = preview.next_difference().await? {
             survey.look_for_loss(&difference, expected);
-            let Difference { change, target, .. } = difference;
-            survey.is_incomplete |= change.action != MirrorAction::Delete;
+            let Difference { change, source, target } = difference;
+            let is_written_anyway = |pair: &KvPair| pair.is_leased() && preview.leased.policy == Policy::Expire;
+            survey.is_incomplete |= source.is_some_and(|source| !is_written_anyway(&source));
             let Some(target) = target else { continue };
             if change.foreign {
                 survey.foreign_revisions.insert(target.modified_index);
@@ -104,6 +105,7 @@ impl Survey {
             }
             survey.all.add(&change.key, change.action);
         }
+        survey.foreign_revisions.append(&mut preview.spared);
         Ok(survey)
     }
 
@@ -113,12 +115,11 @@ impl Survey {
             None if expected.has_every_key => source.created_index,
             _ => source.modified_index,
         };
-        let was_due = |source: &&KvPair| Some(since(source)) <= expected.copied;
+        let was_due = |source: &&KvPair| Some(since(source)) <= expected.copied && !source.is_leased();
         let Some(source) = difference.source.as_ref().filter(was_due) else { return };
         let name = key_text::escape(&source.key);
         let proof = match (&difference.target, expected.missing_copy) {
             (Some(_), _) if !difference.change.foreign => format!("its `{name}` is not the one that was copied"),
-            (None, _) if is_leased(source) => return,
             (None, MissingCopy::Restored) => format!("its old key `{name}` was never copied"),
             (None, MissingCopy::Unclear) => {
                 self.unexplained.get_or_insert_with(|| name.into_owned());

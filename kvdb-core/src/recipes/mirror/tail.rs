@@ -5,8 +5,8 @@
 
 use futures_util::FutureExt as _;
 
-use super::batch::{Batch, Room};
-use super::leased::Leased;
+use super::leased::{Leased, Policy};
+use crate::recipes::batch::{Batch, Room};
 use crate::{Error, ErrorKind, Event, Result, Revision, Watch};
 
 /// All changes up to a revision that were not returned before.
@@ -97,9 +97,12 @@ impl Tail {
                 self.part.reached = pair.modified_index;
             }
             self.part.read += 1;
-            let is_admitted = leased.admit(pair, value.is_some());
             self.part.oldest_put = earlier(self.part.oldest_put, value.is_some().then_some(pair.modified_index));
-            self.part.batch.set(pair.key.clone(), value.filter(|_| is_admitted), &self.room);
+            match leased.note(pair, value.is_some()) {
+                Policy::Copy => self.part.batch.set(pair.key.clone(), value, &self.room),
+                Policy::Skip => self.part.batch.set(pair.key.clone(), None, &self.room),
+                Policy::Expire => {}
+            }
             self.part.newest = Some(event);
         }
     }

@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use super::batch::{Batch, Room};
 use super::decision::COMPARE_ADVICE;
+use super::leased::Policy;
 use super::ownership::{Copies, Ownership};
 use super::position::{Announced, Position, fingerprint};
 use super::revisions::Revisions;
@@ -12,10 +12,12 @@ use super::route::Route;
 use super::survey::Damage;
 use super::{MirrorAction, Settings, two_way};
 use crate::engine::for_recipes::directory;
+use crate::ext::expiry::commit_copies;
+use crate::recipes::batch::{Batch, Room};
 use crate::types::Note;
 use crate::{
-    CallOptions, Compare, DeleteOptions, Error, ErrorKind, Fence, GetOptions, Handle, Info, Kvdb, KvdbExt as _,
-    Precondition, PutOptions, Result, Revision, Txn, TxnOp, txn,
+    Compare, DeleteOptions, Error, ErrorKind, Fence, GetOptions, Handle, Info, Kvdb, KvdbExt as _, Precondition,
+    PutOptions, Result, Revision, Txn, TxnOp, txn,
 };
 
 /// The most keys whose revisions are remembered. A forgotten key may have to be read again.
@@ -37,7 +39,7 @@ pub(super) struct Target {
     ownership: Ownership,
     /// Whether each write is conditional on its key being a copy, or absent.
     spares_others: bool,
-    skips_leased: bool,
+    leased: Policy,
     /// The revisions of recently read or written copies, by their names in the target. An absent key has zero.
     expected: HashMap<String, Revision>,
     /// Whether the last keys that were read included one for which a condition fails unless its revision is known.
@@ -59,7 +61,7 @@ impl Target {
             room: if settings.delete { room } else { room.with_conditions() },
             ownership: Ownership::default(),
             spares_others: !settings.delete,
-            skips_leased: settings.skip_leased,
+            leased: Policy::of(settings),
             expected: HashMap::new(),
             reads_first: false,
         })
@@ -76,6 +78,11 @@ impl Target {
 
     pub(super) const fn own(&self) -> &Revisions {
         self.ownership.own()
+    }
+
+    /// Returns [`Position::expiring`] as it is stored.
+    pub(super) const fn expiring(&self) -> Option<bool> {
+        self.position.expiring
     }
 
     /// Returns the newest revision of the target that this mirror has written or read.
@@ -115,12 +122,12 @@ impl Target {
 
     /// Finds out whether others have changed a copy.
     pub(super) async fn review(&mut self) -> Result<Copies> {
-        self.ownership.review(&self.route, self.revision(), self.skips_leased).await
+        self.ownership.review(&self.route, self.revision(), self.leased != Policy::Copy).await
     }
 
     /// See [`Ownership::tidy`].
     pub(super) async fn tidy(&mut self) -> Result<bool> {
-        self.ownership.tidy(&self.route, self.revision(), self.skips_leased).await
+        self.ownership.tidy(&self.route, self.revision(), self.leased != Policy::Copy).await
     }
 
     /// Counts the keys that the target had before a survey as copies, except those written at a revision in `foreign`.
@@ -150,6 +157,9 @@ impl Target {
     /// writer's value. Returns `Contention` if the stored position has changed, perhaps through one of this mirror's writes
     /// that appeared to fail. The caller must then reread it and continue from there.
     pub(super) async fn commit(&mut self, batch: &mut Batch, position: &Position) -> Result<()> {
+        if self.leased == Policy::Skip && !self.spares_others {
+            self.spare_leased_keys(batch).await?;
+        }
         let mut ops = batch.ops();
         let mut size = ops.len();
         let mut has_reread = self.reads_first && ops.iter().any(|op| self.expected(op.key()).is_none());
@@ -186,6 +196,19 @@ impl Target {
         }
         if self.expected.len() > MOST_EXPECTED {
             self.expected.clear();
+        }
+        Ok(())
+    }
+
+    /// Removes the deletions of keys that have a lease in the target.
+    async fn spare_leased_keys(&self, batch: &mut Batch) -> Result<()> {
+        let mut deletions = batch.ops();
+        deletions.retain(|op| matches!(op, TxnOp::Delete { .. }));
+        let found = self.route.to.get_many(deletions.iter().map(TxnOp::key)).await?;
+        for (op, found) in deletions.iter().zip(found) {
+            if found.is_some_and(|pair| pair.is_leased()) {
+                batch.skip(op.key());
+            }
         }
         Ok(())
     }
@@ -255,7 +278,7 @@ impl Target {
         when.extend(guarded.iter().map(|op| self.is_copy(op.key())));
         let note = Some(Note { key: self.kept.key.clone(), value });
         let txn = Txn { when, then: ops.to_vec(), note, ..Txn::default() };
-        let reply = self.route.to.txn_opts(txn, CallOptions::default()).await?;
+        let reply = commit_copies(&self.route.to, txn).await?;
         if reply.succeeded {
             self.kept.written = reply.revision;
             self.position = position;
@@ -293,11 +316,11 @@ impl Target {
         let modified = self.expected(op.key()).filter(|revision| *revision > Revision::ZERO);
         let when = Precondition { modified, exists: Some(modified.is_some()), ..Precondition::default() };
         let fence = Some(self.lock.clone());
-        if let TxnOp::Put { key, value, .. } = op {
+        if let TxnOp::Put { key, value, ttl, .. } = op {
             // If the mirror stops after the put, the next run recognizes the copy by this announcement.
             let announced = Some(Announced { key: key.clone(), value: fingerprint(value) });
             self.write(&[], Position { announced, ..self.position.clone() }).await?;
-            let options = PutOptions { when, fence, ..PutOptions::default() };
+            let options = PutOptions { when, fence, ttl: *ttl, ..PutOptions::default() };
             let copy = self.route.to.put_opts(key, value.clone(), options).await?;
             self.note_commit(ops, copy.modified_index);
         } else if modified.is_some() {

@@ -17,7 +17,7 @@ tests! {
         "9.8 the array that portworx/kvdb writes reads" => go_dump::reads;
         "9.8 a damaged array is Serialization" => go_dump::damaged;
         "9.8 an array of another shape is refused, not misread" => go_dump::other_shapes;
-        "9.9 imported keys are permanent", needs(TTL|LEASES|SHARED_LEASES) => import::permanent;
+        "9.11 an import can make leased keys permanent", needs(TTL|LEASES|SHARED_LEASES) => import::permanent;
         "9.9 import keeps to the limits, each part whole" => import::parts;
     }
 }

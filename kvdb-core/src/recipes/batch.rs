@@ -1,8 +1,10 @@
-//! Changes that are written to the target in one commit.
+//! Changes that a mirror or a restore writes in one commit.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use crate::{Bytes, Key, KvPair, Limits, TxnOp};
+use crate::ext::expiry::Ttls;
+use crate::{Bytes, Key, Limits, TxnOp};
 
 /// The maximum number of writes in a commit, unless the store's limit is lower. After a crash, at most this many are
 /// repeated.
@@ -24,21 +26,28 @@ pub(super) struct Room {
     domain: usize,
     /// How often a commit names each key: once in its write, and perhaps once in a condition.
     mentions: usize,
+    /// Whether a commit may be as large as the store allows, rather than at most [`OPS`] and [`BYTES`].
+    is_unbounded: bool,
 }
 
 impl Room {
     /// Computes the capacity for a store with these limits. `guards` are the keys in every commit's conditions, and `note`
     /// is the position's key.
     pub(super) fn new(limits: &Limits, domain: &str, guards: [&Key; 2], note: &Key) -> Self {
-        let taken = guards.iter().map(|key| key.len()).sum::<usize>() + note.len() + POSITION;
-        let ops = limits.batch_ops.saturating_sub(guards.len() + 1).max(1);
-        Self {
-            ops,
-            bytes: limits.batch_bytes.saturating_sub(taken),
-            position: 0,
-            domain: domain.len() + 1,
-            mentions: 1,
-        }
+        let taken = guards.iter().map(|key| key.len()).sum::<usize>() + note.len();
+        let all = Self::without_position(limits, domain);
+        Self { ops: all.ops.saturating_sub(guards.len() + 1).max(1), bytes: all.bytes.saturating_sub(taken), ..all }
+    }
+
+    /// Computes the capacity of a commit that has nothing but changes.
+    pub(super) fn without_position(limits: &Limits, domain: &str) -> Self {
+        let bytes = limits.batch_bytes.saturating_sub(POSITION);
+        Self { ops: limits.batch_ops, bytes, position: 0, domain: domain.len() + 1, mentions: 1, is_unbounded: false }
+    }
+
+    /// Lets a commit be as large as the store allows.
+    pub(super) const fn unbounded(self) -> Self {
+        Self { is_unbounded: true, ..self }
     }
 
     /// Leaves room for a condition on each changed key.
@@ -53,8 +62,9 @@ impl Room {
     /// Returns whether so many changes fit. `longest` is the length of their longest key.
     fn fits(&self, changes: usize, bytes: usize, longest: usize) -> bool {
         let free = self.bytes.saturating_sub(self.position);
-        let free = if changes == 1 { free } else { free.min(BYTES) };
-        changes <= (self.ops / self.mentions).clamp(1, OPS) && bytes + 6 * longest <= free
+        let free = if changes == 1 || self.is_unbounded { free } else { free.min(BYTES) };
+        let most = if self.is_unbounded { usize::MAX } else { OPS };
+        changes <= (self.ops / self.mentions).clamp(1, most) && bytes + 6 * longest <= free
     }
 }
 
@@ -62,6 +72,9 @@ impl Room {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Batch {
     changes: BTreeMap<String, Option<Bytes>>,
+    /// The TTLs of the keys that expire. Only [`Batch::push`] sets them.
+    ttls: BTreeMap<String, Duration>,
+    leases: Ttls,
     bytes: usize,
     /// The length of the longest key. The position may store that key as JSON, where a control character takes six bytes.
     longest: usize,
@@ -92,17 +105,30 @@ impl Batch {
         }
     }
 
+    /// Adds a change to a new key if the batch is empty or has room for it, and returns whether it did.
+    pub(super) fn push(&mut self, key: &str, value: Option<&Bytes>, ttl: Option<Duration>, room: &Room) -> bool {
+        let bytes = self.bytes + room.bytes_of(key, value);
+        let fits = self.is_empty() || room.fits(self.changes.len() + 1, bytes, self.longest.max(key.len()));
+        if !fits || !self.leases.admit(ttl) {
+            return false;
+        }
+        self.set(key.to_owned(), value.cloned(), room);
+        self.ttls.extend(ttl.map(|ttl| (key.to_owned(), ttl)));
+        true
+    }
+
     /// Adds the newer changes in `more` if this batch is empty or both fit in one commit. Otherwise, returns `more` as
     /// the error.
     pub(super) fn merge(&mut self, more: Self, room: &Room) -> Result<(), Self> {
-        let together =
-            Self { changes: BTreeMap::new(), bytes: self.bytes + more.bytes, longest: self.longest.max(more.longest) };
+        let bytes = self.bytes + more.bytes;
+        let longest = self.longest.max(more.longest);
         let ops = self.changes.len() + more.changes.len();
-        if !self.is_empty() && !more.is_empty() && !room.fits(ops, together.bytes, together.longest) {
+        if !self.is_empty() && !more.is_empty() && !room.fits(ops, bytes, longest) {
             return Err(more);
         }
         self.changes.extend(more.changes);
-        (self.bytes, self.longest) = (together.bytes, together.longest);
+        self.bytes = bytes;
+        self.longest = longest;
         Ok(())
     }
 
@@ -134,7 +160,9 @@ impl Batch {
 
     pub(super) fn ops(&self) -> Vec<TxnOp> {
         let op = |(key, value): (&String, &Option<Bytes>)| match value {
-            Some(value) => TxnOp::Put { key: key.clone(), value: value.clone(), ttl: None, lease: None },
+            Some(value) => {
+                TxnOp::Put { key: key.clone(), value: value.clone(), ttl: self.ttls.get(key).copied(), lease: None }
+            }
             None => TxnOp::Delete { key: key.clone() },
         };
         self.changes.iter().map(op).collect()
@@ -149,17 +177,12 @@ impl Batch {
     }
 }
 
-/// Returns whether `target` is an up-to-date copy of `source`. A copy never has a lease, even if its source does.
-pub(super) fn is_same(source: &KvPair, target: &KvPair) -> bool {
-    source.value == target.value && target.lease.is_none()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn room(ops: usize, bytes: usize) -> Room {
-        Room { ops, bytes, position: 0, domain: 0, mentions: 1 }
+        Room { ops, bytes, position: 0, domain: 0, mentions: 1, is_unbounded: false }
     }
 
     fn batch(keys: &[&str], room: &Room) -> Batch {

@@ -1,0 +1,89 @@
+//! Copies the leased keys at the end of a one-shot run, each with the time that it has left (contract 9.11).
+//!
+//! Renewing a lease changes no key, so every run writes all of these copies again.
+
+use std::time::SystemTime;
+
+use super::MirrorAction;
+use super::leased::Policy;
+use super::position::Position;
+use super::run::{Run, Stop, stop_for_names_error, stop_for_source_error};
+use super::survey::Damage;
+use super::target::Target;
+use crate::ext::expiry::cannot_expire;
+use crate::recipes::batch::Batch;
+use crate::recipes::sorted::Sorted;
+use crate::recipes::{LeasedKeys, Lifetime, read_expiries};
+use crate::{KvPair, KvdbExt as _, Result, Revision};
+
+/// How many copies are read at a time. Few of them should expire before they are replaced.
+const KEYS_PER_READ: usize = 256;
+
+const CURE: &str = "leave such keys out with `skip_leased()`, or copy them as permanent keys with `make_permanent()`";
+
+impl Run {
+    /// Copies the keys that had a lease at `position`, if the run has put them aside.
+    pub(super) async fn copy_leased(&mut self, target: &mut Target, position: &Position) -> Result<(), Stop> {
+        if self.leased.policy != Policy::Expire {
+            return Ok(());
+        }
+        if !self.leased.has_all {
+            self.find_leased(position.revision).await.map_err(stop_for_source_error)?;
+        }
+        let mut pairs = self.leased.aside();
+        if !pairs.is_empty() && !self.is_whole {
+            // The run has not yet checked that each of these keys has its own name in the target.
+            self.names(None, position.revision).await.map_err(stop_for_names_error)?;
+        }
+        read_expiries(&self.route.from, &mut pairs).await?;
+        for pair in &pairs {
+            if let Lifetime::Impossible(reason) = self.lifetime(pair) {
+                return Err(cannot_expire(&pair.key, reason, CURE).into());
+            }
+        }
+        for part in pairs.chunks(KEYS_PER_READ) {
+            self.write_leased(target, part, position).await?;
+        }
+        if target.expiring() != self.leased.expiring() {
+            self.write(target, Batch::default(), position).await?;
+        }
+        Ok(())
+    }
+
+    async fn find_leased(&mut self, at: Revision) -> Result<()> {
+        let mut source = Sorted::new(&self.route.from, &self.route.directory(), None, Some(at))?;
+        while let Some(pair) = source.pop().await? {
+            self.leased.note(&pair, true);
+        }
+        self.leased.has_all = true;
+        Ok(())
+    }
+
+    fn lifetime(&self, pair: &KvPair) -> Lifetime {
+        LeasedKeys::Expire.lifetime(pair, &self.route.to, SystemTime::now())
+    }
+
+    async fn write_leased(&mut self, target: &mut Target, pairs: &[KvPair], position: &Position) -> Result<(), Stop> {
+        let found = self.route.to.get_many(pairs.iter().map(|pair| &pair.key)).await?;
+        let mut batch = Batch::default();
+        let mut damage = Damage::default();
+        for (pair, found) in pairs.iter().zip(found) {
+            let ttl = if let Lifetime::Ttl(ttl) = self.lifetime(pair) { Some(ttl) } else { None };
+            if !target.expect(&pair.key, found.as_ref().map_or(Revision::ZERO, |found| found.modified_index)) {
+                if ttl.is_some() && found.is_some_and(|found| found.value != pair.value) {
+                    damage.add(&pair.key, MirrorAction::Overwrite);
+                }
+            } else if ttl.is_some() || found.is_some() {
+                let value = ttl.map(|_| &pair.value);
+                if !batch.push(&pair.key, value, ttl, target.room()) {
+                    self.write(target, std::mem::take(&mut batch), position).await?;
+                    batch.push(&pair.key, value, ttl, target.room());
+                }
+            }
+        }
+        if !batch.is_empty() {
+            self.write(target, batch, position).await?;
+        }
+        Ok(damage.refuse()?)
+    }
+}
