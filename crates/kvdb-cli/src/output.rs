@@ -192,6 +192,9 @@ pub(crate) fn pair_json(pair: &KvPair) -> Value {
     if let Some(ttl) = pair.ttl {
         set("ttl_ms", json!(milliseconds(ttl)));
     }
+    if let Some(time) = pair.expires_at {
+        set("expires_at", json!(humantime::format_rfc3339_millis(time).to_string()));
+    }
     if let Some(lease) = &pair.lease {
         set("lease", json!(lease.to_string()));
     }

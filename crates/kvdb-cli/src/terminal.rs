@@ -1,8 +1,9 @@
 //! Output that appears only at a terminal: a question and a progress bar.
 
 use std::io::{IsTerminal as _, Write as _, stderr, stdin, stdout};
+use std::time::Duration;
 
-use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use indicatif::{ProgressBar, ProgressDrawTarget, ProgressFinish, ProgressStyle};
 
 use crate::failure::Failure;
 
@@ -31,7 +32,7 @@ pub(crate) fn confirm(action: &str, advice: &str) -> Result<(), Failure> {
     asked.map_err(|error| Failure::Io("cannot ask at the terminal".to_owned(), error))?;
     match answer.trim().to_lowercase().as_str() {
         "y" | "yes" => Ok(()),
-        _ => refused("not confirmed; nothing was deleted".to_owned()),
+        _ => refused("not confirmed; nothing was changed".to_owned()),
     }
 }
 
@@ -41,4 +42,13 @@ pub(crate) fn progress_bar(total: Option<u64>, unit: &str) -> ProgressBar {
     let style = ProgressStyle::with_template(&format!("{{elapsed_precise}} {done} {unit}"));
     let style = style.unwrap_or_else(|_| ProgressStyle::default_bar());
     ProgressBar::with_draw_target(total, ProgressDrawTarget::stderr()).with_style(style)
+}
+
+/// A counter whose clock keeps running while the command waits for the store. It disappears when it is dropped.
+pub(crate) fn ticking(unit: &str) -> ProgressBar {
+    let bar = progress_bar(None, unit).with_finish(ProgressFinish::AndClear);
+    if !bar.is_hidden() {
+        bar.enable_steady_tick(Duration::from_millis(200));
+    }
+    bar
 }

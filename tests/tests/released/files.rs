@@ -84,7 +84,7 @@ fn directory(name: &str) {
 }
 
 fn assert_imports(store: &Store, name: &str) {
-    store.run(&["import", "export"]);
+    store.run(&["import", "export", "--make-permanent"]);
     let pairs = |rows: Vec<Row>| rows.into_iter().map(|row| (row.0, row.1)).collect::<Vec<_>>();
     assert_eq!(pairs(store.rows()), pairs(fixture::expected(name)));
 }

@@ -14,7 +14,7 @@ use crate::test;
 
 /// The directory of fixtures for each number of a format. A new number gets a new directory.
 const FILES: &[(u128, &str)] = &[(1, "0.1.0-439cbd7")];
-const DUMPS: &[(u128, &str)] = &[(1, "0.1.0-439cbd7")];
+const DUMPS: &[(u128, &str)] = &[(1, "0.1.0-439cbd7"), (2, "dump-2")];
 
 const CHANGED: &str = "the format has changed: raise its number, add fixtures for it, and keep reading the old one";
 
@@ -34,7 +34,12 @@ fn release(releases: &[(u128, &'static str)], format: u128) -> &'static str {
 }
 
 fn dump() {
-    let text = |dump: Vec<u8>| String::from_utf8(dump).unwrap().trim_end().to_owned();
+    // A time of expiry varies by the milliseconds that the store takes to answer.
+    let text = |dump: Vec<u8>| {
+        let dump = String::from_utf8(dump).unwrap();
+        let parts = dump.trim_end().split(r#""expires_at":"#).map(|part| part.trim_start_matches(char::is_numeric));
+        Vec::from_iter(parts).join(r#""expires_at":0"#)
+    };
     let written = text(Store::in_file(&bytes("0.1.0-439cbd7/closed.redb")).run(&["snapshot"]));
     let format = serde_json::from_str::<serde_json::Value>(&written).unwrap()["version"].as_u64().unwrap();
     assert_eq!(written, text(bytes(&format!("{}/dump.json", release(DUMPS, format.into())))), "{CHANGED}");

@@ -1,3 +1,5 @@
+use std::time::{Duration, Instant};
+
 use clap::Args;
 use kvdb::ListOptions;
 use kvdb::prelude::*;
@@ -13,9 +15,12 @@ use crate::key;
 use crate::output::{self, count_keys};
 use crate::slashes::Subject;
 use crate::store::{Context, ForeignData, describe};
-use crate::terminal::confirm;
+use crate::terminal::{confirm, ticking};
 
 const USE_DEL: &str = "`kvdb del` without --tree deletes that one key";
+
+/// The shortest pause between two counts of the remaining keys.
+const COUNT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Delete a key, a directory, or everything
 #[derive(Debug, Args)]
@@ -75,8 +80,10 @@ impl Run for Del {
                         self.ask(kv, key, &store).await?;
                     }
                     let deleted = match fence {
-                        Some(fence) => kv.delete_tree(key).fenced_by(fence).await?,
-                        None => kv.delete_tree(key).await?,
+                        Some(fence) => {
+                            with_progress(kv, key, kv.delete_tree(key).fenced_by(fence).into_future()).await?
+                        }
+                        None => with_progress(kv, key, kv.delete_tree(key).into_future()).await?,
                     };
                     if deleted == 0 {
                         empty_directory::explain(&context, &[kv], key, USE_DEL).await;
@@ -100,6 +107,26 @@ impl Run for Del {
                 )
             })
             .await
+    }
+}
+
+/// Shows on a terminal how many keys are left while a directory is being deleted.
+async fn with_progress(kv: &Handle, directory: &str, deleting: impl Future<Output = Result<u64>>) -> Result<u64> {
+    let counting = async {
+        // Most deletions end sooner.
+        tokio::time::sleep(COUNT_INTERVAL).await;
+        let progress = ticking("keys left");
+        while !progress.is_hidden() {
+            let began = Instant::now();
+            progress.set_position(kv.count(directory).await.unwrap_or(progress.position()));
+            tokio::time::sleep(COUNT_INTERVAL.max(4 * began.elapsed())).await;
+        }
+        std::future::pending().await
+    };
+    tokio::select! {
+        biased;
+        deleted = deleting => deleted,
+        never = counting => never,
     }
 }
 

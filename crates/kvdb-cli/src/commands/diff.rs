@@ -1,22 +1,31 @@
+use std::path::Path;
+use std::time::Duration;
+
 use clap::Args;
+use kvdb::StoreUri;
 use kvdb::prelude::*;
-use kvdb::recipes::{Diff as Comparison, Difference};
+use kvdb::recipes::{Diff as Comparison, Difference, Dump};
 use serde_json::{Value, json};
 
 use super::Run;
 use crate::empty_directory::{self, USE_GET};
 use crate::failure::Failure;
 use crate::files::remark_if_ignored;
+use crate::formats::{Limits, read_snapshot};
 use crate::key;
 use crate::output::{self, Color, Output};
 use crate::signals::Signals;
-use crate::store::{Context, ForeignData};
+use crate::store::{Context, ForeignData, SCRATCH_STORE};
+use crate::terminal::ticking;
 
-/// Print the differences between two stores
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Print the differences between two stores or snapshots
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   kvdb diff redb:a.redb redb:b.redb
+  kvdb diff backup.json etcd://h1/app
   kvdb diff etcd://h1/app zk://h2/app --prefix config --keys
   kvdb diff redb:a.redb redb:b.redb > /dev/null && echo the same
 
@@ -26,15 +35,16 @@ A line has a sign, the key, a tab and the value:
   ~  both have it with different values, which are both printed
 
 Long values are cut. Keys are relative to the domain of their store. Revisions, leases and TTLs are not compared. \
+With a file of `kvdb snapshot`, only the directories that it has are compared. \
 Names are compared as they are stored, so use `kvdb mirror --dry-run` to check a copy whose slashes were trimmed.
 
 Exit codes: 0 no difference, 1 differences or an error, 2 wrong usage. --store is not used. --domain applies to both stores, \
 and a domain in a URI to its own.")]
 pub(crate) struct Diff {
-    /// The URI of the first store
+    /// The URI of the first store, or a snapshot file
     #[arg(value_name = "A")]
     first: String,
-    /// The URI of the second store
+    /// The URI of the second store, or a snapshot file
     #[arg(value_name = "B")]
     second: String,
     /// Only the keys below this directory
@@ -49,16 +59,26 @@ impl Run for Diff {
     async fn run(self, context: Context) -> Result<(), Failure> {
         remark_if_ignored(context.store_is_argument, "--store", "commands that use one store");
         let mut signals = Signals::listen()?;
-        let stores = (self.first.as_str(), self.second.as_str());
-        let foreign_in_first = ForeignData::at(&context, &self.first)?;
-        let foreign_in_second = ForeignData::at(&context, &self.second)?;
-        let diff = async |first: &Handle, second: &Handle, out| {
-            let mut comparison = Comparison::new(first, second, &self.prefix)?;
-            let is_same = self.diff(&mut comparison, out).await?;
-            let first_hides = foreign_in_first.note_if_hidden(first, &self.prefix).await;
-            let second_hides = foreign_in_second.note_if_hidden(second, &self.prefix).await;
-            if comparison.compared() == 0 && !first_hides && !second_hides {
-                empty_directory::explain(&context, &[first, second], &self.prefix, USE_GET).await;
+        let first = Operand::read(&self.first)?;
+        let second = Operand::read(&self.second)?;
+        let directories = second.narrow(first.narrow(vec![self.prefix.clone()])?)?;
+        let stores = (first.uri, second.uri);
+        let foreign_in_first = ForeignData::at(&context, first.uri)?;
+        let foreign_in_second = ForeignData::at(&context, second.uri)?;
+        let diff = async |left: &Handle, right: &Handle, out| {
+            first.load(left).await?;
+            second.load(right).await?;
+            let mut is_same = true;
+            let mut compared = 0;
+            for directory in &directories {
+                let mut comparison = Comparison::new(left, right, directory)?;
+                is_same &= self.diff(&mut comparison, out).await?;
+                compared += comparison.compared();
+            }
+            let first_hides = foreign_in_first.note_if_hidden(left, &self.prefix).await;
+            let second_hides = foreign_in_second.note_if_hidden(right, &self.prefix).await;
+            if compared == 0 && !first_hides && !second_hides {
+                empty_directory::explain(&context, &[left, right], &self.prefix, USE_GET).await;
             }
             if is_same { Ok(()) } else { Err(Failure::Exit(1)) }
         };
@@ -68,15 +88,67 @@ impl Run for Diff {
     }
 }
 
+/// One side of the comparison. A snapshot is loaded into a store in memory.
+struct Operand<'a> {
+    uri: &'a str,
+    snapshot: Option<Dump>,
+}
+
+impl<'a> Operand<'a> {
+    fn read(argument: &'a str) -> Result<Self, Failure> {
+        let path = Path::new(argument);
+        let is_file =
+            argument == "-" || (StoreUri::parse(argument).is_err() && (path.exists() || !argument.contains(':')));
+        if !is_file {
+            return Ok(Self { uri: argument, snapshot: None });
+        }
+        Ok(Self { uri: SCRATCH_STORE, snapshot: Some(read_snapshot(path, Limits::default(), "compare")?) })
+    }
+
+    /// Returns the parts of the directories that this side knows.
+    fn narrow(&self, directories: Vec<String>) -> Result<Vec<String>, Failure> {
+        let Some(known) = self.snapshot.as_ref().and_then(|dump| dump.directories.as_ref()) else {
+            return Ok(directories);
+        };
+        let mut shared = Vec::new();
+        for name in directories {
+            let directory = key::directory(&name);
+            if known.iter().any(|known| directory.starts_with(known)) {
+                shared.push(name);
+            } else {
+                shared.extend(known.iter().filter(|known| known.starts_with(&directory)).cloned());
+            }
+        }
+        shared.sort();
+        shared.dedup_by(|next, kept| next.starts_with(&key::directory(kept)));
+        if shared.is_empty() {
+            let known = key::examples(known).unwrap_or_default();
+            return Err(Failure::Usage(format!("the snapshot has only the keys below {known}; compare those")));
+        }
+        Ok(shared)
+    }
+
+    async fn load(&self, kv: &Handle) -> Result<(), Failure> {
+        if let Some(dump) = &self.snapshot {
+            kv.put_many(dump.pairs.iter().map(|pair| (&pair.key, &pair.value))).await?;
+        }
+        Ok(())
+    }
+}
+
 impl Diff {
     /// Prints the differences. Returns whether there were none.
     async fn diff(&self, comparison: &mut Comparison<'_>, out: Output) -> Result<bool, Failure> {
+        let progress = ticking("keys");
         let mut same = true;
-        while let Some(difference) = comparison.next().await? {
+        loop {
+            let next = tokio::time::timeout(PROGRESS_INTERVAL, comparison.next()).await;
+            progress.set_position(comparison.compared());
+            let Ok(next) = next else { continue };
+            let Some(difference) = next? else { return Ok(same) };
             same = false;
-            out.print(|| self.json(&difference), || self.line(&difference, out))?;
+            progress.suspend(|| out.print(|| self.json(&difference), || self.line(&difference, out)))?;
         }
-        Ok(same)
     }
 
     fn line(&self, difference: &Difference, out: Output) -> String {

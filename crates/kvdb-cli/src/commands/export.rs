@@ -4,19 +4,20 @@ use std::path::PathBuf;
 use clap::Args;
 use kvdb::backend::details;
 use kvdb::prelude::*;
+use kvdb::{Revision, SnapshotOptions};
 use serde_json::json;
 
 use super::Run;
-use crate::empty_directory::{self, HINT_TIMEOUT, USE_GET};
+use crate::empty_directory::{self, USE_GET};
 use crate::failure::Failure;
-use crate::files::{Leased, Staging, remark_if_ignored, shown, write_file, write_stdout, write_tree};
-use crate::formats::{Format, Writer};
+use crate::files::{Leased, LeasedFlags, Staging, remark_if_ignored, shown, write_file, write_stdout, write_tree};
+use crate::formats::{self, Format, Writer};
 use crate::key;
 use crate::output::{count_keys, note};
 use crate::signals::Signals;
 use crate::slashes::Subject;
 use crate::store::{Context, ForeignData, file_of};
-use crate::terminal::progress_bar;
+use crate::terminal::ticking;
 
 /// Write all keys at one revision to a file or directory
 #[derive(Debug, Args)]
@@ -31,7 +32,7 @@ Examples:
   kvdb export - --format consul | consul kv import -
   kvdb --domain app export app.env --format env
 
-`kvdb import` reads all of them back exactly, except that settings leave out empty keys that end with a slash. A key that the format cannot hold is an error, and nothing is written.
+`kvdb import` reads all of them back exactly, except that settings leave out empty keys that end with a slash. A key that the format cannot hold is an error, and nothing is written. Only the formats kvdb and ls record when a key expires.
 
 If a key has other keys below it, its value is in the file `.value` of its directory. Parts of keys that cannot be file \
 names (empty ones as in `a//b`, `..`, and those over 255 bytes) become files named `.key=..`. A key that is too long for \
@@ -54,9 +55,11 @@ pub(crate) struct Export {
     /// Treat PATH as a directory
     #[arg(long)]
     dir: bool,
-    /// Leave out keys that have a lease or a TTL, such as those of `temp` and `group join`
+    #[command(flatten)]
+    leased: LeasedFlags,
+    /// Write the export even if it has no keys
     #[arg(long)]
-    skip_leased: bool,
+    allow_empty: bool,
     /// Replace files that exist
     #[arg(long)]
     force: bool,
@@ -85,7 +88,8 @@ impl Run for Export {
             _ => Destination::File(self.path, writer),
         };
         let forces_stdout = self.force && matches!(destination, Destination::Stdout(_));
-        write(context, &self.prefix, destination, self.force, self.skip_leased).await?;
+        let Self { prefix: prefixes, leased, force, allow_empty, .. } = self;
+        Request { prefixes, at: None, destination, leased, force, allow_empty }.write(context).await?;
         remark_if_ignored(self.lists && !writer.format.is_nested(), "--lists", "--format json, yaml and toml");
         remark_if_ignored(forces_stdout, "--force", "a file or a directory");
         if let Some(name) = named.map(Format::name) {
@@ -102,77 +106,101 @@ pub(super) enum Destination {
     Directory(PathBuf),
 }
 
-/// Writes a snapshot. If a signal interrupts the export, no file is left behind.
-pub(super) async fn write(
-    context: Context,
-    prefixes: &[String],
-    destination: Destination,
-    force: bool,
-    skip_leased: bool,
-) -> Result<(), Failure> {
-    let prefixes: Vec<&str> = prefixes.iter().map(String::as_str).collect();
-    let foreign = ForeignData::new(&context)?;
-    let file = file_of(context.uri());
-    context
-        .with_store(async |kv, _| {
-            let mut leased = Leased::new(skip_leased);
-            let mut staging = Staging::new(force);
-            if let Some(file) = &file {
-                staging.protect(file);
-            }
-            let writing = write_to(kv, &prefixes, &destination, staging, &foreign, &mut leased, &context);
-            Signals::listen()?.interrupt(writing).await?;
-            // These two formats record which keys are leased, so `import` prints the note instead.
-            let marks = matches!(
-                destination,
-                Destination::Stdout(writer) | Destination::File(_, writer) if matches!(writer.format, Format::Kvdb | Format::Ls)
-            );
-            if skip_leased || !marks {
-                leased.report("after an import", "--skip-leased to this export");
-            }
-            Ok(())
-        })
-        .await
+impl Destination {
+    const fn records_expiry(&self) -> bool {
+        match self {
+            Self::Stdout(writer) | Self::File(_, writer) => matches!(writer.format, Format::Kvdb | Format::Ls),
+            Self::Directory(_) => false,
+        }
+    }
 }
 
-async fn write_to(
-    kv: &Handle,
-    prefixes: &[&str],
-    destination: &Destination,
-    staging: Staging,
-    foreign: &ForeignData,
-    leased: &mut Leased,
-    context: &Context,
-) -> Result<(), Failure> {
-    let out = context.out;
-    let snapshot = kv.snapshot(prefixes).await?;
-    if kv.info().details.iter().any(|(name, _)| *name == details::FILTERED_LISTS) {
-        note(
-            "the snapshot may be incomplete: the store hides keys that you may not read; ask for permission to read them",
-        );
+/// What `export` or `snapshot` is to write.
+#[derive(Debug)]
+pub(super) struct Request {
+    pub(super) prefixes: Vec<String>,
+    pub(super) at: Option<Revision>,
+    pub(super) destination: Destination,
+    pub(super) leased: LeasedFlags,
+    pub(super) force: bool,
+    pub(super) allow_empty: bool,
+}
+
+impl Request {
+    /// Writes a snapshot. If a signal interrupts the export, no file is left behind.
+    pub(super) async fn write(self, context: Context) -> Result<(), Failure> {
+        let write = async |kv: &Handle, _| Signals::listen()?.interrupt(self.write_from(kv, &context)).await;
+        context.with_store(write).await
     }
-    for prefix in if prefixes.is_empty() { &[""] } else { prefixes } {
-        if !foreign.note_if_hidden(&snapshot, prefix).await
-            && empty_directory::is_explained(context, prefix)
-            && let Ok(Ok(names)) = tokio::time::timeout(HINT_TIMEOUT, snapshot.list(prefix).limit(1).names()).await
-            && names.is_empty()
-        {
-            empty_directory::explain(context, &[kv], prefix, USE_GET).await;
+
+    async fn write_from(&self, kv: &Handle, context: &Context) -> Result<(), Failure> {
+        let prefixes: Vec<&str> = self.prefixes.iter().map(String::as_str).collect();
+        let mut options = SnapshotOptions::default();
+        options.at = self.at;
+        let progress = ticking("keys");
+        let snapshot = kv.snapshot_opts(&prefixes, options).await?;
+        progress.finish_and_clear();
+        self.check_contents(kv, &snapshot, context).await?;
+        let mut staging = Staging::new(self.force);
+        if let Some(file) = file_of(context.uri()) {
+            staging.protect(&file);
         }
+        let mut source = formats::Export {
+            snapshot: &snapshot,
+            leased: Leased::new(self.leased),
+            records_expiry: self.destination.records_expiry(),
+            progress: ticking("keys"),
+        };
+        let written = match &self.destination {
+            Destination::Stdout(writer) => write_stdout(&mut source, *writer, context.out).await.map(|()| None)?,
+            Destination::File(path, writer) => Some((path, write_file(&mut source, path, *writer, staging).await?)),
+            Destination::Directory(path) => Some((path, write_tree(&mut source, path, staging).await?)),
+        };
+        source.progress.finish_and_clear();
+        source.leased.report();
+        let Some((path, (keys, bytes))) = written else { return Ok(()) };
+        let revision = snapshot.revision();
+        context.out.print(
+            || json!({ "keys": keys, "bytes": bytes, "revision": revision, "path": path.to_string_lossy() }),
+            || format!("wrote {} at revision {revision} to {}", count_keys(keys), shown(path)),
+        )
     }
-    let (path, (keys, bytes)) = match destination {
-        Destination::Stdout(writer) => return write_stdout(&snapshot, *writer, leased, out).await,
-        Destination::File(path, writer) => (path, write_file(&snapshot, path, *writer, staging, leased).await?),
-        Destination::Directory(path) => {
-            let progress = progress_bar(None, "keys");
-            let written = write_tree(&snapshot, path, staging, leased, &progress).await;
-            progress.finish_and_clear();
-            (path, written?)
+
+    /// Explains the directories that are empty, and fails if all are: a mistyped domain must not replace a backup.
+    async fn check_contents(&self, kv: &Handle, snapshot: &Snapshot, context: &Context) -> Result<(), Failure> {
+        if kv.info().details.iter().any(|(name, _)| *name == details::FILTERED_LISTS) {
+            note(
+                "the snapshot may be incomplete: the store hides keys that you may not read; ask for permission to read them",
+            );
         }
-    };
-    let revision = snapshot.revision();
-    out.print(
-        || json!({ "keys": keys, "bytes": bytes, "revision": revision, "path": path.to_string_lossy() }),
-        || format!("wrote {} at revision {revision} to {}", count_keys(keys), shown(path)),
-    )
+        let foreign = ForeignData::new(context)?;
+        let whole_domain = [String::new()];
+        let mut has_keys = false;
+        for prefix in if self.prefixes.is_empty() { &whole_domain } else { self.prefixes.as_slice() } {
+            if !snapshot.list(prefix).limit(1).names().await?.is_empty() {
+                has_keys = has_keys || self.writes_any_key(snapshot, prefix).await?;
+            } else if !foreign.note_if_hidden(snapshot, prefix).await && empty_directory::is_explained(context, prefix)
+            {
+                empty_directory::explain(context, &[kv], prefix, USE_GET).await;
+            }
+        }
+        if has_keys || self.allow_empty {
+            return Ok(());
+        }
+        let message = "there are no keys to write, so nothing was written; check the store, the domain and the prefix, or add \
+                       --allow-empty";
+        Err(Failure::Refused { kind: "NoKeys", message: message.to_owned() })
+    }
+
+    async fn writes_any_key(&self, snapshot: &Snapshot, prefix: &str) -> Result<bool> {
+        let mut leased = Leased::new(self.leased);
+        let mut pages = snapshot.list(prefix).pages().await?;
+        while let Some(mut page) = pages.next().await.transpose()? {
+            leased.apply(&mut page.pairs);
+            if !page.pairs.is_empty() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
 }

@@ -2,16 +2,17 @@ use std::path::PathBuf;
 
 use clap::Args;
 use clap::builder::RangedU64ValueParser;
+use kvdb::Retry;
 use kvdb::prelude::*;
-use kvdb::{Limits, Retry};
+use kvdb::recipes::{LeasedKeys, Lifetime};
 use serde_json::json;
 
 use super::Run;
 use crate::dry_run::{Change, DryRun};
 use crate::failure::{Failure, error_json};
 use crate::files::{
-    BadName, Exclude, Extent, Item, Leased, Scan, Selection, Spool, compare, load, refusal, remark_if_ignored, scan,
-    shown,
+    BadName, Exclude, Extent, Item, Leased, LeasedFlags, Scan, Selection, Spool, cannot_expire, compare, load, refusal,
+    remark_if_ignored, scan, shown,
 };
 use crate::formats::{self, Format};
 use crate::key;
@@ -29,10 +30,11 @@ Examples:
   kvdb import app.yaml --under app        nested settings: app/db/host
   kvdb import conf.d --under config       every file is a key: config/app.toml
   kvdb import backup.json --dry-run       print what would change
-  kvdb import backup.json --force         restore keys that were changed since
+  kvdb import backup.json --force         overwrite keys that were changed since
 
-If keys of the store have other values, nothing is imported without --force. Keys that are not in the input stay. Leases \
-and TTLs are not restored: the keys become permanent, or --skip-leased leaves them out. Up to 1,000 keys are written in \
+If keys of the store have other values, nothing is imported without --force. Keys that are not in the input stay, unlike \
+with `kvdb restore`. A key with a lease or a TTL gets the time that it has left, and is left out if that has passed. If the \
+file or the store cannot express that time, add --skip-leased or --make-permanent. Up to 1,000 keys are written in \
 one transaction. If one fails, earlier ones stay written, and the same command writes the rest.
 
 Dumps of kvdb, portworx/kvdb, Consul, etcdctl and etcd v2 are recognized by their content. JSON, YAML, TOML, env files and \
@@ -70,9 +72,8 @@ pub(crate) struct Import {
     /// Skip files that cannot be keys
     #[arg(long)]
     skip_bad: bool,
-    /// Leave out keys that had a lease or a TTL, such as those of `temp` and `group join`
-    #[arg(long)]
-    skip_leased: bool,
+    #[command(flatten)]
+    leased: LeasedFlags,
     /// Also follow links that lead out of the directory
     #[arg(long)]
     follow_links: bool,
@@ -94,7 +95,7 @@ impl Run for Import {
         let (items, bad) = if self.path.is_dir() { self.read_directory()? } else { (self.read_file()?, Vec::new()) };
         context
             .with_store(async |kv, out| {
-                let mut plan = self.check_names(items, bad, &kv.limits(), &kv.info(), out)?;
+                let mut plan = self.check_names(items, bad, kv, out)?;
                 let skipped = plan.skipped;
                 if self.dry_run {
                     let mut dry_run = DryRun::new(out);
@@ -158,16 +159,18 @@ impl Import {
             document: self.document,
             empty_table: self.keep_empty.clone(),
         };
-        let mut leased = Leased::new(self.skip_leased);
+        let mut leased = Leased::new(self.leased);
         let mut notes = Vec::new();
-        let format = formats::read(&self.path, &options, &mut notes, &mut |key, value, is_leased| {
-            if !self.exclude.iter().any(|pattern| pattern.matches_key(&key)) && leased.admit(&key, is_leased) {
-                items.push(Item::new(key, value));
+        let format = formats::read(&self.path, &options, &mut notes, &mut |key, value, expiry| {
+            if !self.exclude.iter().any(|pattern| pattern.matches_key(&key))
+                && let Some(expiry) = leased.admit(&key, expiry)
+            {
+                items.push(Item::new(key, value, expiry));
             }
         })?;
         self.remark_on_flags(Some(format));
         notes.iter().for_each(|text| note(text));
-        leased.report("after an import", "--skip-leased");
+        leased.report();
         Ok(items)
     }
 
@@ -177,27 +180,35 @@ impl Import {
         let is_dump = format.is_some_and(|format| !format.is_document());
         remark_if_ignored(self.document.is_some() && format != Some(Format::Yaml), "--document", "YAML");
         remark_if_ignored(self.keep_empty.is_some() && !is_nested, "--keep-empty", "JSON, YAML and TOML settings");
-        remark_if_ignored(self.skip_leased && !is_dump, "--skip-leased", "dumps");
+        remark_if_ignored(self.leased.choice() == LeasedKeys::Skip && !is_dump, "--skip-leased", "dumps");
+        remark_if_ignored(self.leased.choice() == LeasedKeys::MakePermanent && !is_dump, "--make-permanent", "dumps");
         remark_if_ignored(self.max_size.is_some() && format.is_none(), "--max-size", "a single file");
         remark_if_ignored(self.all && format.is_some(), "--all", "a directory");
         remark_if_ignored(self.follow_links && format.is_some(), "--follow-links", "a directory");
     }
 
     /// Sorts the items by their keys in the store, and reports those that cannot be keys.
-    fn check_names(
-        &self,
-        mut read: Spool,
-        bad: Vec<BadName>,
-        limits: &Limits,
-        info: &kvdb::Info,
-        out: Output,
-    ) -> Result<Plan, Failure> {
+    fn check_names(&self, mut read: Spool, bad: Vec<BadName>, kv: &Handle, out: Output) -> Result<Plan, Failure> {
         let (mut items, under) = (Spool::sorted(), key::directory(&self.under));
+        let info = kv.info();
+        let limits = &kv.limits();
+        let mut expired = 0;
         for item in read.items() {
             let item = item?;
+            match item.lifetime(kv) {
+                Lifetime::Impossible(reason) => return Err(cannot_expire(&item.key, reason)),
+                Lifetime::LeftOut => {
+                    expired += 1;
+                    continue;
+                }
+                Lifetime::Permanent | Lifetime::Ttl(_) => {}
+            }
             items.push(Item { key: info.stored_name(&format!("{under}{}", item.key)).into_owned(), ..item });
         }
         drop(read);
+        if expired > 0 {
+            note(&format!("left out {} whose lease or TTL has run out, or is about to", count_keys(expired)));
+        }
         let mut skipped = 0;
         let mut report = |BadName { name, error }| {
             skipped += 1;

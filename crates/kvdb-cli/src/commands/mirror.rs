@@ -4,7 +4,7 @@ use std::time::Duration;
 use clap::Args;
 use indicatif::ProgressBar;
 use kvdb::prelude::*;
-use kvdb::recipes::{Mirror as Recipe, MirrorProgress, MirrorStage};
+use kvdb::recipes::{LeasedKeys, Mirror as Recipe, MirrorProgress, MirrorStage};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
@@ -13,8 +13,8 @@ use super::lock::this_process;
 use crate::dry_run::DryRun;
 use crate::empty_directory::{self, USE_GET};
 use crate::failure::Failure;
-use crate::files::Leased;
-use crate::output::Output;
+use crate::files::LeasedFlags;
+use crate::output::{Output, count_keys, note};
 use crate::signals::Signals;
 use crate::store::{Context, ForeignData, MissingFile, is_file};
 use crate::terminal::progress_bar;
@@ -35,8 +35,9 @@ mirror can prove that FROM has lost data, it deletes and overwrites nothing with
 Two-way mirroring is unsupported.
 
 The command first compares the two stores and writes the differences to TO. Then it applies every change of FROM. A \
-transaction of FROM is one transaction in TO, unless it is too large for TO. Leases and TTLs are not copied: a key in TO is \
-deleted when it is deleted in FROM, so it stays after the mirror has ended; --skip-leased leaves such keys out. \
+transaction of FROM is one transaction in TO, unless it is too large for TO. With --once, a key with a lease or a TTL gets the \
+time that it has left; if a store cannot express that, add --skip-leased or --make-permanent. Without --once, its copy is \
+deleted when FROM deletes it, so it stays if the mirror has ended by then. \
 Keys are relative to the domain of their store.
 
 TO also stores the revision that has been copied. After any interruption, the same command continues there. If the history \
@@ -71,9 +72,8 @@ pub(crate) struct Mirror {
     /// Also delete and overwrite keys of TO that others wrote, or that FROM has lost
     #[arg(long)]
     delete: bool,
-    /// Leave out keys that have a lease or a TTL, such as those of `temp` and `group join`
-    #[arg(long)]
-    skip_leased: bool,
+    #[command(flatten)]
+    leased: LeasedFlags,
     /// Print what would be created, overwritten and deleted in TO, and write nothing
     #[arg(long)]
     dry_run: bool,
@@ -88,7 +88,13 @@ pub(crate) struct Mirror {
 /// Rewrites the error's advice to name CLI flags instead of the library's methods.
 fn advise(error: Error) -> Failure {
     let mut message = error.message().to_owned();
-    for (method, flag) in [("`preview()`", "--dry-run"), ("`compare()`", "--compare"), ("`delete()`", "--delete")] {
+    for (method, flag) in [
+        ("`preview()`", "--dry-run"),
+        ("`compare()`", "--compare"),
+        ("`delete()`", "--delete"),
+        ("`skip_leased()`", "--skip-leased"),
+        ("`make_permanent()`", "--make-permanent"),
+    ] {
         message = message.replace(method, flag);
     }
     if message != error.message() {
@@ -172,9 +178,7 @@ impl Mirror {
         }
         report.bar.finish_and_clear();
         if !matches!(ended, Ok(Err(_))) {
-            let mut leased = Leased::new(self.skip_leased);
-            leased.count = report.last.leased;
-            leased.report("in the target", "--skip-leased --compare (check with --dry-run what else that deletes)");
+            self.report_leased(report.last.leased);
         }
         match ended {
             Ok(Err(Failure::Store(error))) => Err(advise(error)),
@@ -183,6 +187,18 @@ impl Mirror {
                 report.end("interrupted", &report.last, out)?;
                 if self.once { Err(crate::signals::ended_by(signal)) } else { Ok(()) }
             }
+        }
+    }
+
+    fn report_leased(&self, count: u64) {
+        let keys = format!("{} with a lease or a TTL", count_keys(count));
+        match self.leased.choice() {
+            _ if count == 0 => {}
+            LeasedKeys::Skip => note(&format!("left out {keys}")),
+            LeasedKeys::Expire if !self.once => note(&format!(
+                "found {keys}. Their copies never expire now that the mirror has ended; a run with --once makes them expire"
+            )),
+            _ => {}
         }
     }
 
@@ -206,9 +222,11 @@ impl Mirror {
         if self.delete {
             recipe = recipe.delete();
         }
-        if self.skip_leased {
-            recipe = recipe.skip_leased();
-        }
+        recipe = match self.leased.choice() {
+            LeasedKeys::Skip => recipe.skip_leased(),
+            LeasedKeys::MakePermanent => recipe.make_permanent(),
+            _ => recipe,
+        };
         if let Some(ttl) = self.ttl {
             recipe = recipe.ttl(ttl);
         }

@@ -39,6 +39,7 @@ mod mirror;
 mod mv;
 mod put;
 mod queue;
+mod restore;
 mod snapshot;
 mod status;
 mod temp;
@@ -127,7 +128,7 @@ macro_rules! commands {
 commands! {
     "Keys": get::Get, put::Put, edit::Edit, del::Del, cp::Cp, mv::Mv, ls::Ls, tree::Tree, find::Find, history::History, watch::Watch, wait::Wait, txn::Txn, ui::Ui;
     "Coordination": lock::Lock, locks::Locks, elect::Elect, queue::Queue, temp::Temp, group::Group, lease::Lease;
-    "Copy and backup": snapshot::Snapshot, export::Export, import::Import, backup::Backup, mirror::Mirror, diff::Diff;
+    "Copy and backup": snapshot::Snapshot, restore::Restore, export::Export, import::Import, backup::Backup, mirror::Mirror, diff::Diff;
     "Cluster and store": status::Status, cluster::Cluster, users::Users, compact::Compact, bench::Bench;
     "Help": demo::Demo, backends::Backends, version::Version, completions::Completions;
 }

@@ -1,10 +1,12 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use kvdb::Revision;
 
 use super::Run;
-use super::export::{Destination, write};
+use super::export::{Destination, Request};
 use crate::failure::Failure;
+use crate::files::LeasedFlags;
 use crate::formats::Writer;
 use crate::key;
 use crate::slashes::Subject;
@@ -17,15 +19,23 @@ Examples:
   kvdb snapshot                     to stdout
   kvdb snapshot backup.json         to a file that does not exist yet
   kvdb snapshot --prefix config     only the keys below config/
+  kvdb snapshot --at 41 old.json    the keys as they were at revision 41
   kvdb snapshot | kvdb --store redb:copy.redb import -
 
-`kvdb import` reads the file. The file is complete or not created at all, and only its owner can read it (mode 0600).")]
+`kvdb restore`, `import` and `diff` read the file. It records the domain, the directories, and when each key with a lease \
+or a TTL expires. The file is complete or not created at all, and only its owner can read it (mode 0600).")]
 pub(crate) struct Snapshot {
     /// The file, or `-` for stdout [default: stdout]
     file: Option<PathBuf>,
     /// Only the keys below this directory; can be repeated
     #[arg(long, value_name = "PREFIX", value_parser = key::parse)]
     prefix: Vec<String>,
+    /// The keys at this past revision, if the store still has it
+    #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(u64).range(1..))]
+    at: Option<u64>,
+    /// Write the snapshot even if it has no keys
+    #[arg(long)]
+    allow_empty: bool,
     /// Replace the file if it exists
     #[arg(long)]
     force: bool,
@@ -41,6 +51,8 @@ impl Run for Snapshot {
     async fn run(self, context: Context) -> Result<(), Failure> {
         let file = self.file.filter(|file| file.as_os_str() != "-");
         let destination = file.map_or(Destination::Stdout(Writer::DUMP), |file| Destination::File(file, Writer::DUMP));
-        write(context, &self.prefix, destination, self.force, false).await
+        let Self { prefix: prefixes, force, allow_empty, .. } = self;
+        let at = self.at.map(Revision::new);
+        Request { prefixes, at, destination, leased: LeasedFlags::default(), force, allow_empty }.write(context).await
     }
 }

@@ -10,6 +10,7 @@ use serde_json::json;
 use super::Run;
 use crate::empty_directory::{self, USE_GET};
 use crate::failure::Failure;
+use crate::files::Expiry;
 use crate::files::{Item, Spool};
 use crate::key;
 use crate::output::{self, Output, cannot_write};
@@ -127,10 +128,10 @@ impl Drawing {
             } else {
                 output::brief(&pair.value)
             };
-            self.leaves.push(Item::new(path, value.into()));
+            self.leaves.push(Item::new(path, value.into(), Expiry::Never));
         } else if self.cut != path {
             // One placeholder leaf below the last level represents all deeper keys. It is not drawn.
-            self.leaves.push(Item::new(format!("{path}."), Bytes::new()));
+            self.leaves.push(Item::new(format!("{path}."), Bytes::new(), Expiry::Never));
             self.cut = path;
         }
     }

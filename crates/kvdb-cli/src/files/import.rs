@@ -1,13 +1,15 @@
 //! Writes many keys into a store.
 
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use indicatif::ProgressBar;
-use kvdb::Txn;
+use kvdb::internal::create_copies;
 use kvdb::prelude::*;
+use kvdb::recipes::{LeasedKeys, Lifetime};
 
 use super::scan::{Scan, Selection, scan};
-use super::{shown, text_of};
+use super::{Expiry, shown, text_of};
 use crate::failure::Failure;
 use crate::key;
 
@@ -22,6 +24,7 @@ pub(crate) struct Item {
     pub(crate) key: String,
     pub(crate) bytes: u64,
     pub(crate) source: Source,
+    pub(crate) expiry: Expiry,
 }
 
 #[derive(Clone, Debug)]
@@ -31,8 +34,25 @@ pub(crate) enum Source {
 }
 
 impl Item {
-    pub(crate) fn new(key: String, value: Bytes) -> Self {
-        Self { key, bytes: value.len() as u64, source: Source::Value(value) }
+    pub(crate) fn new(key: String, value: Bytes, expiry: Expiry) -> Self {
+        Self { key, bytes: value.len() as u64, source: Source::Value(value), expiry }
+    }
+
+    /// Returns how the key would be written to `kv` now.
+    pub(crate) fn lifetime<K: Kvdb + ?Sized>(&self, kv: &K) -> Lifetime {
+        match self.expiry {
+            Expiry::Never => Lifetime::Permanent,
+            Expiry::Unknown => Lifetime::Impossible("the file does not say when it does"),
+            Expiry::At(_) => LeasedKeys::Expire.lifetime(&self.pair(Bytes::new()), kv, SystemTime::now()),
+        }
+    }
+
+    fn pair(&self, value: Bytes) -> KvPair {
+        let mut pair = KvPair::new(&self.key, value);
+        if let Expiry::At(time) = self.expiry {
+            pair.expires_at = Some(time);
+        }
+        pair
     }
 
     /// The name for messages: the path of the file, or the key.
@@ -66,16 +86,14 @@ pub(crate) async fn load<K: Kvdb + ?Sized>(
     progress: &ProgressBar,
 ) -> Result<(u64, u64), Failure> {
     let max_bytes = BATCH_BYTES.min(kv.limits().batch_bytes / 2);
-    // Without `replace`, each key takes two operations: a condition and a put.
-    let max_keys = if replace { BATCH_KEYS } else { BATCH_KEYS.min(kv.limits().batch_ops / 2).max(1) };
     let (mut keys, mut bytes) = (0, 0);
     let mut batch: Vec<KvPair> = Vec::new();
     let mut size = 0;
     for item in items {
         let item = item?;
-        let pair = KvPair::new(&item.key, item.value()?);
+        let pair = item.pair(item.value()?);
         let room = pair.value.len() + 2 * pair.key.len();
-        if batch.len() == max_keys || (size + room > max_bytes && !batch.is_empty()) {
+        if batch.len() == BATCH_KEYS || (size + room > max_bytes && !batch.is_empty()) {
             keys += write(kv, &mut batch, replace, progress).await?;
             size = 0;
         }
@@ -101,16 +119,9 @@ async fn write<K: Kvdb + ?Sized>(
 
 /// Writes keys that did not exist when they were compared. Another process may have created one since.
 async fn create<K: Kvdb + ?Sized>(kv: &K, batch: &[KvPair]) -> Result<u64, Failure> {
-    if batch.is_empty() {
-        return Ok(0);
-    }
-    let mut create = Txn::default();
-    for pair in batch {
-        create.when.push(txn::absent(&pair.key));
-        create.then.push(txn::put(&pair.key, pair.value.clone()));
-    }
-    if kv.txn_opts(create, CallOptions::default()).await?.succeeded {
-        return Ok(batch.len() as u64);
+    match create_copies(kv, batch).await {
+        Err(error) if error == ErrorKind::AlreadyExists => {}
+        created => return Ok(created?),
     }
     let message = "another process has written some of these keys since they were compared; keys that were imported \
                    before stay. Run the same command again";

@@ -1,49 +1,116 @@
-//! Keys with a lease or a TTL, whose copies are permanent.
+//! Keys with a lease or a TTL, whose copies must not outlive them.
 
+use std::time::SystemTime;
+
+use clap::Args;
 use kvdb::KvPair;
-use kvdb::recipes::Queue;
+use kvdb::recipes::{LeasedKeys, Queue};
 
+use crate::failure::Failure;
 use crate::key;
 use crate::output::{count_keys, note};
 
-/// Counts the leased keys of an import or an export, and decides whether they are left out.
+/// The flags that choose what happens to such keys.
+#[derive(Clone, Copy, Debug, Default, Args)]
+pub(crate) struct LeasedFlags {
+    /// Leave out keys that have a lease or a TTL, such as those of `temp` and `group join`
+    #[arg(long)]
+    skip_leased: bool,
+    /// Copy keys that have a lease or a TTL as permanent keys
+    #[arg(long, conflicts_with = "skip_leased")]
+    make_permanent: bool,
+}
+
+impl LeasedFlags {
+    pub(crate) const fn choice(self) -> LeasedKeys {
+        match self {
+            Self { skip_leased: true, .. } => LeasedKeys::Skip,
+            Self { make_permanent: true, .. } => LeasedKeys::MakePermanent,
+            Self { .. } => LeasedKeys::Expire,
+        }
+    }
+}
+
+/// When a key ends.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Expiry {
+    #[default]
+    Never,
+    /// The key has a lease or a TTL, but its source doesn't tell how much of it is left.
+    Unknown,
+    At(SystemTime),
+}
+
+impl Expiry {
+    pub(crate) fn of(pair: &KvPair) -> Self {
+        pair.expires_at.map_or(Self::unknown_if(pair.is_leased()), Self::At)
+    }
+
+    pub(crate) const fn unknown_if(is_leased: bool) -> Self {
+        if is_leased { Self::Unknown } else { Self::Never }
+    }
+
+    /// Reads a time in RFC 3339.
+    pub(crate) fn parse(time: &str) -> Self {
+        humantime::parse_rfc3339(time).map_or(Self::Unknown, Self::At)
+    }
+}
+
+/// Applies the flags to the leased keys of an import or an export, and counts the keys that are left out.
 #[derive(Clone, Debug)]
 pub(crate) struct Leased {
-    pub(crate) skips: bool,
-    pub(crate) count: u64,
-    first: Option<String>,
+    pub(crate) choice: LeasedKeys,
+    skipped: u64,
+    first_skipped: Option<String>,
 }
 
 impl Leased {
-    pub(crate) const fn new(skips: bool) -> Self {
-        Self { skips, count: 0, first: None }
+    pub(crate) const fn new(flags: LeasedFlags) -> Self {
+        Self { choice: flags.choice(), skipped: 0, first_skipped: None }
     }
 
-    pub(crate) const fn has_lease(pair: &KvPair) -> bool {
-        pair.lease.is_some() || pair.ttl.is_some()
-    }
-
-    /// Returns whether to copy a key. Job claims are not counted, because a copied claim doesn't block any worker.
-    pub(crate) fn admit(&mut self, key: &str, is_leased: bool) -> bool {
-        if is_leased && !Queue::is_claim(key) {
-            self.count += 1;
-            self.first.get_or_insert_with(|| key::short(key));
-        }
-        !(is_leased && self.skips)
-    }
-
-    pub(crate) fn retain(&mut self, pairs: &mut Vec<KvPair>) {
-        pairs.retain(|pair| self.admit(&pair.key, Self::has_lease(pair)));
-    }
-
-    /// Prints a note if any keys were leased. `place` is where they become permanent; `flags` is how to skip them.
-    pub(crate) fn report(&self, place: &str, flags: &str) {
-        let example = self.first.as_ref().map(|first| format!(", such as `{first}`")).unwrap_or_default();
-        let keys = format!("{} with a lease or a TTL{example}", count_keys(self.count));
-        match self.count {
-            0 => {}
-            _ if self.skips => note(&format!("left out {keys}")),
-            _ => note(&format!("found {keys}. Such keys never expire {place}; add {flags} to leave them out")),
+    /// Returns the expiry of a key's copy, or `None` if the key is left out.
+    pub(crate) fn admit(&mut self, key: &str, expiry: Expiry) -> Option<Expiry> {
+        match self.choice {
+            _ if expiry == Expiry::Never => Some(expiry),
+            // A claim means nothing without its worker, and a job without one runs again.
+            _ if Queue::is_claim(key) => None,
+            LeasedKeys::MakePermanent => Some(Expiry::Never),
+            LeasedKeys::Skip => {
+                self.skipped += 1;
+                self.first_skipped.get_or_insert_with(|| key::short(key));
+                None
+            }
+            _ => Some(expiry),
         }
     }
+
+    /// Removes the pairs that are left out, and clears the leases of those that become permanent.
+    pub(crate) fn apply(&mut self, pairs: &mut Vec<KvPair>) {
+        pairs.retain_mut(|pair| {
+            let expiry = self.admit(&pair.key, Expiry::of(pair));
+            if expiry == Some(Expiry::Never) {
+                pair.lease = None;
+                pair.ttl = None;
+            }
+            expiry.is_some()
+        });
+    }
+
+    /// Prints a note if any keys were skipped.
+    pub(crate) fn report(&self) {
+        if let Some(first) = &self.first_skipped {
+            note(&format!("left out {} with a lease or a TTL, such as `{first}`", count_keys(self.skipped)));
+        }
+    }
+}
+
+/// Returns the failure for a key whose copy would have to expire, but cannot.
+pub(crate) fn cannot_expire(key: &str, reason: &str) -> Failure {
+    let message = format!(
+        "`{}` has a lease or a TTL, but its copy cannot expire, because {reason}; nothing was written. Add --skip-leased to \
+         leave such keys out, or --make-permanent to keep them forever",
+        key::short(key)
+    );
+    Failure::Refused { kind: "LeasedKeys", message }
 }

@@ -17,11 +17,11 @@ pub(crate) use compare::{Extent, compare};
 pub(crate) use exclude::Exclude;
 pub use import::import_directory;
 pub(crate) use import::{Item, Source, load};
-pub(crate) use leased::Leased;
+pub(crate) use leased::{Expiry, Leased, LeasedFlags, cannot_expire};
 pub(crate) use name::refusal;
 pub(crate) use scan::{BadName, Scan, Selection, scan};
 pub(crate) use spool::Spool;
-pub(crate) use staging::Staging;
+pub(crate) use staging::{Staging, cannot_write};
 pub(crate) use write::{write_file, write_stdout, write_tree};
 
 use crate::output::note;

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use walkdir::{DirEntry, WalkDir};
 
+use super::Expiry;
 use super::exclude::{Exclude, is_internal};
 use super::import::{Item, Source};
 use super::name::{TEMPORARY, invalid_key, key_of};
@@ -111,7 +112,7 @@ fn item_of(entry: &DirEntry, root: &Path) -> Result<Option<Item>, String> {
     let key = key_of(below)?;
     let unreadable = |error: std::io::Error| format!("it cannot be read: {error}");
     let bytes = File::open(&path).and_then(|file| file.metadata()).map_err(unreadable)?.len();
-    Ok(Some(Item { key, bytes, source: Source::File(path) }))
+    Ok(Some(Item { key, bytes, source: Source::File(path), expiry: Expiry::Never }))
 }
 
 fn describe(error: &walkdir::Error) -> String {

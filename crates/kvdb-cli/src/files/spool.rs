@@ -8,9 +8,11 @@ use std::io::{self, BufRead as _, BufReader, BufWriter, Read, Write};
 use std::ops::Range;
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::os::unix::fs::FileExt as _;
+use std::time::{Duration, UNIX_EPOCH};
 
-use super::{Item, Source};
+use super::{Expiry, Item, Source};
 use crate::failure::Failure;
+use crate::output::milliseconds;
 
 /// The items in memory are written to the file when they have this many bytes.
 const RUN_BYTES: usize = 8 << 20;
@@ -109,11 +111,11 @@ impl Merge<'_> {
         }
         let Some(Reverse((key, number))) = self.next_keys.pop() else { return Ok(None) };
         let run = self.runs.get_mut(number).ok_or(io::ErrorKind::InvalidData)?;
-        let (bytes, source) = run.value()?;
+        let item = run.item(key)?;
         if let Some(key) = run.key()? {
             self.next_keys.push(Reverse((key, number)));
         }
-        Ok(Some(Item { key, bytes, source }))
+        Ok(Some(item))
     }
 }
 
@@ -137,18 +139,24 @@ impl Run<'_> {
     }
 
     /// Reads the rest of the item whose key was read.
-    fn value(&mut self) -> io::Result<(u64, Source)> {
+    fn item(&mut self, key: String) -> io::Result<Item> {
         match self {
             Self::Memory(items) => {
                 let item = items.next().ok_or(io::ErrorKind::UnexpectedEof)?;
-                Ok((item.bytes, item.source.clone()))
+                Ok(Item { key, bytes: item.bytes, source: item.source.clone(), expiry: item.expiry })
             }
             Self::File(from) => {
-                let (bytes, kind, content) = (read_number(from)?, read_number(from)?, read_bytes(from)?);
-                match kind {
-                    VALUE => Ok((bytes, Source::Value(content.into()))),
-                    _ => Ok((bytes, Source::File(OsString::from_vec(content).into()))),
-                }
+                let bytes = read_number(from)?;
+                let expiry = match read_number(from)? {
+                    NEVER => Expiry::Never,
+                    UNKNOWN => Expiry::Unknown,
+                    milliseconds => Expiry::At(UNIX_EPOCH + Duration::from_millis(milliseconds)),
+                };
+                let source = match read_number(from)? {
+                    VALUE => Source::Value(read_bytes(from)?.into()),
+                    _ => Source::File(OsString::from_vec(read_bytes(from)?).into()),
+                };
+                Ok(Item { key, bytes, source, expiry })
             }
         }
     }
@@ -172,6 +180,10 @@ impl Read for Part<'_> {
 const VALUE: u64 = 0;
 const PATH: u64 = 1;
 
+/// Any other expiry is in milliseconds since 1970.
+const NEVER: u64 = u64::MAX;
+const UNKNOWN: u64 = u64::MAX - 1;
+
 fn content(source: &Source) -> (u64, &[u8]) {
     match source {
         Source::Value(value) => (VALUE, value),
@@ -183,7 +195,12 @@ fn write_item(item: &Item, to: &mut impl Write) -> io::Result<()> {
     let (kind, content) = content(&item.source);
     to.write_all(&(item.key.len() as u64).to_le_bytes())?;
     to.write_all(item.key.as_bytes())?;
-    for number in [item.bytes, kind, content.len() as u64] {
+    let expiry = match item.expiry {
+        Expiry::Never => NEVER,
+        Expiry::Unknown => UNKNOWN,
+        Expiry::At(time) => milliseconds(time.duration_since(UNIX_EPOCH).unwrap_or_default()).min(UNKNOWN - 1),
+    };
+    for number in [item.bytes, expiry, kind, content.len() as u64] {
         to.write_all(&number.to_le_bytes())?;
     }
     to.write_all(content)
@@ -211,7 +228,17 @@ mod tests {
             0 => Source::Value(number.to_string().into()),
             _ => Source::File(number.to_string().into()),
         };
-        let items = (0..100).map(|bytes| Item { key: (bytes * 7 % 31).to_string(), bytes, source: source(bytes) });
+        let expiry = |number: u64| match number % 3 {
+            0 => Expiry::At(UNIX_EPOCH + Duration::from_millis(number)),
+            rest => Expiry::unknown_if(rest == 1),
+        };
+        let item = |bytes: u64| Item {
+            key: (bytes * 7 % 31).to_string(),
+            bytes,
+            source: source(bytes),
+            expiry: expiry(bytes),
+        };
+        let items = (0..100).map(item);
         for mut spool in [Spool::default(), Spool::sorted()] {
             let mut expected: Vec<Item> = items.clone().collect();
             for item in items.clone() {

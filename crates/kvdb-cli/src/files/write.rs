@@ -4,16 +4,15 @@ use std::collections::BTreeSet;
 use std::io::{self, IsTerminal as _};
 use std::path::{Path, PathBuf};
 
-use indicatif::ProgressBar;
 use kvdb::prelude::*;
 
 use super::exclude::looks_internal;
 use super::name::path_of;
+use super::parents;
 use super::spelling::Spelling;
 use super::staging::{Staging, cannot_write};
-use super::{Leased, parents};
 use crate::failure::Failure;
-use crate::formats::{Writer, each_page};
+use crate::formats::{Export, Writer};
 use crate::key;
 use crate::output::{self, Output, note};
 
@@ -25,34 +24,29 @@ const MAX_PATH: usize = if cfg!(target_os = "linux") { 4096 } else { 1024 };
 /// # Errors
 /// Fails without reading the snapshot if the file exists and may not be replaced.
 pub(crate) async fn write_file(
-    snapshot: &Snapshot,
+    source: &mut Export<'_>,
     path: &Path,
     writer: Writer,
     mut staging: Staging,
-    leased: &mut Leased,
 ) -> Result<(u64, u64), Failure> {
     staging.check(path)?;
     let file = staging.create(path)?;
     let failed = |error| cannot_write(path, error);
-    let keys = writer.write(snapshot, leased, &file, &failed).await?;
+    let keys = writer.write(source, &file, &failed).await?;
     let bytes = file.metadata().map_err(failed)?.len();
     staging.publish(|_| Ok(()))?;
     Ok((keys, bytes))
 }
 
 /// Writes a snapshot to stdout.
-pub(crate) async fn write_stdout(
-    snapshot: &Snapshot,
-    writer: Writer,
-    leased: &mut Leased,
-    out: Output,
-) -> Result<(), Failure> {
+pub(crate) async fn write_stdout(source: &mut Export<'_>, writer: Writer, out: Output) -> Result<(), Failure> {
     if !io::stdout().is_terminal() {
-        return writer.write(snapshot, leased, io::stdout(), &output::cannot_write).await.map(drop);
+        return writer.write(source, io::stdout(), &output::cannot_write).await.map(drop);
     }
     // Buffer the output, so that all of it is checked before any reaches the terminal.
     let mut content = Vec::new();
-    writer.write(snapshot, leased, &mut content, &output::cannot_write).await?;
+    writer.write(source, &mut content, &output::cannot_write).await?;
+    source.progress.finish_and_clear();
     out.value(&content)
 }
 
@@ -62,22 +56,16 @@ pub(crate) async fn write_stdout(
 /// Fails without writing anything if a file exists and may not be replaced, a key is too long for a path, or the file
 /// system treats two names as the same.
 pub(crate) async fn write_tree(
-    snapshot: &Snapshot,
+    source: &mut Export<'_>,
     root: &Path,
     mut staging: Staging,
-    leased: &mut Leased,
-    progress: &ProgressBar,
 ) -> Result<(u64, u64), Failure> {
     let mut names = Vec::new();
-    if leased.skips {
-        let collect = |pairs: Vec<KvPair>, _| {
-            names.extend(pairs.into_iter().map(|pair| pair.key));
-            Ok(())
-        };
-        each_page(snapshot, &mut leased.clone(), collect).await?;
-    } else {
-        names = snapshot.list("").names().await?;
-    }
+    let collect = |pairs: Vec<KvPair>, _| {
+        names.extend(pairs.into_iter().map(|pair| pair.key));
+        Ok(())
+    };
+    source.rehearsal().each_page(collect).await?;
     let directories: BTreeSet<&str> = names.iter().flat_map(|name| parents(name)).collect();
     let path = |key: &str| path_of(key, directories.contains(key));
 
@@ -103,18 +91,16 @@ pub(crate) async fn write_tree(
         staging.directory(directory)?;
     }
 
-    progress.set_length(names.len() as u64);
     let (mut keys, mut bytes) = (0, 0);
     let write = |pairs: Vec<KvPair>, _| {
         for pair in pairs {
             staging.file(&root.join(path(&pair.key)), &pair.value)?;
             keys += 1;
             bytes += pair.value.len() as u64;
-            progress.inc(1);
         }
         Ok(())
     };
-    each_page(snapshot, leased, write).await?;
+    source.each_page(write).await?;
     staging.publish(|path| spelling.check(path))?;
     if let Some(name) = names.iter().find(|name| looks_internal(name)) {
         note(&format!("to read keys such as `{}` back, `kvdb import` needs --all", key::short(name)));

@@ -11,6 +11,7 @@ use serde::de::IgnoredAny;
 
 use super::tree::quoted;
 use super::{Sink, Unfit, array, key_as_text, value_from_base64};
+use crate::files::Expiry;
 use crate::key;
 use crate::output::count_keys;
 
@@ -41,7 +42,7 @@ pub(super) fn read(from: &mut dyn Read, each: Sink<'_>) -> Result<Vec<String>, S
             first.get_or_insert_with(|| key::short(&key));
         }
         let value = value_from_base64(&key, &value.unwrap_or_default())?;
-        each(key_text::from_bytes(key.as_bytes()).into_owned(), value, flags == LOCK_FLAGS);
+        each(key_text::from_bytes(key.as_bytes()).into_owned(), value, Expiry::unknown_if(flags == LOCK_FLAGS));
         Ok(())
     })?;
     let keys = count_keys(flagged);

@@ -4,6 +4,7 @@ use kvdb::key_text;
 use serde::Deserialize;
 
 use super::Content;
+use crate::files::Expiry;
 use crate::key;
 
 /// A key, a directory, or the reply around them.
@@ -27,7 +28,7 @@ pub(super) fn read(text: &str) -> Result<Content, String> {
     };
     let (mut content, mut empty) = (Content::default(), Vec::new());
     for node in nodes.map_err(|error| format!("it is not a whole listing of etcd v2: {error}"))? {
-        add(node, false, &mut content, &mut empty)?;
+        add(node, Expiry::Never, &mut content, &mut empty)?;
     }
     content.notes.extend(key::examples(&empty).map(|directories| {
         format!(
@@ -38,8 +39,13 @@ pub(super) fn read(text: &str) -> Result<Content, String> {
 }
 
 /// Adds a node and its descendants. `expires` is inherited, because keys expire with a directory that has a TTL.
-fn add(node: Node, expires: bool, content: &mut Content, empty: &mut Vec<String>) -> Result<(), String> {
-    let (key, expires) = (key_text::from_bytes(node.key.as_bytes()).into_owned(), expires || node.expiration.is_some());
+fn add(node: Node, expires: Expiry, content: &mut Content, empty: &mut Vec<String>) -> Result<(), String> {
+    let key = key_text::from_bytes(node.key.as_bytes()).into_owned();
+    let expires = match (expires, node.expiration.as_deref().map(Expiry::parse)) {
+        (Expiry::At(inherited), Some(Expiry::At(own))) => Expiry::At(inherited.min(own)),
+        (Expiry::Unknown, _) | (_, None) => expires,
+        (_, Some(own)) => own,
+    };
     let below = Vec::from_iter(node.node.map(|node| *node).into_iter().chain(node.nodes.into_iter().flatten()));
     if !below.is_empty() {
         return below.into_iter().try_for_each(|node| add(node, expires, content, empty));
@@ -49,7 +55,7 @@ fn add(node: Node, expires: bool, content: &mut Content, empty: &mut Vec<String>
         return Ok(());
     }
     let value = node.value.ok_or_else(|| format!("`{}` has no value in this reply of etcd v2", key::short(&key)))?;
-    content.leased.extend(expires.then(|| key.clone()));
+    content.leased.extend((expires != Expiry::Never).then(|| (key.clone(), expires)));
     content.pairs.push((key, value.into()));
     Ok(())
 }

@@ -8,6 +8,7 @@ use serde::de::IgnoredAny;
 use serde_json::json;
 
 use super::{Content, Unfit, value_from_base64};
+use crate::files::Expiry;
 
 /// etcdctl leaves out every field that is empty or zero. Unknown fields are refused, because a value under another name
 /// would be read as empty.
@@ -57,7 +58,7 @@ pub(super) fn read(text: &str) -> Result<Content, String> {
         let key = STANDARD.decode(entry.key).map_err(|_| format!("the key of entry {} is not base64", index + 1))?;
         let key = key_text::from_bytes(&key).into_owned();
         let value = value_from_base64(&key, &entry.value)?;
-        content.leased.extend(entry.lease.filter(|lease| *lease != 0).map(|_| key.clone()));
+        content.leased.extend(entry.lease.filter(|lease| *lease != 0).map(|_| (key.clone(), Expiry::Unknown)));
         content.pairs.push((key, value));
     }
     Ok(content)

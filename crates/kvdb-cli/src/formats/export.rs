@@ -2,13 +2,14 @@
 
 use std::io::{self, BufWriter, Write};
 
+use indicatif::ProgressBar;
 use kvdb::prelude::*;
-use kvdb::recipes::DumpWriter;
+use kvdb::recipes::{DumpWriter, LeasedKeys, read_expiries};
 use kvdb::{ListOptions, Revision};
 
 use super::{Format, Unfit, consul, env, etcdctl, json, ls, properties, toml, tree, yaml};
 use crate::failure::Failure;
-use crate::files::Leased;
+use crate::files::{Leased, cannot_expire};
 use crate::key;
 use crate::output::note;
 
@@ -30,11 +31,11 @@ impl Writer {
     /// Fails without writing anything at the first pair that the format cannot represent.
     pub(crate) async fn write(
         self,
-        snapshot: &Snapshot,
-        leased: &mut Leased,
+        source: &mut Export<'_>,
         to: impl Write,
         failed: &impl Fn(io::Error) -> Failure,
     ) -> Result<u64, Failure> {
+        let snapshot = source.snapshot;
         let mut to = BufWriter::with_capacity(BUFFER_BYTES, to);
         let unfit = |Unfit { key, why }| {
             let message = format!(
@@ -45,30 +46,33 @@ impl Writer {
             Failure::Refused { kind: "BadNames", message }
         };
         let keys = if self.format == Format::Kvdb {
-            let mut dump = DumpWriter::new(&mut to, snapshot.revision()).map_err(failed)?;
+            let mut dump = DumpWriter::of(snapshot, &mut to, snapshot.revision()).map_err(failed)?;
             let write = |pairs: Vec<KvPair>, _| pairs.into_iter().try_for_each(|pair| dump.write(pair)).map_err(failed);
-            let keys = each_page(snapshot, leased, write).await?;
+            let keys = source.each_page(write).await?;
             dump.finish().map_err(failed)?;
             keys
         } else if self.format.is_document() {
-            let mut pairs = snapshot.list("").await?;
-            leased.retain(&mut pairs);
+            let mut pairs = Vec::new();
+            let collect = |page, _| {
+                pairs.extend::<Vec<KvPair>>(page);
+                Ok(())
+            };
+            source.each_page(collect).await?;
             let (text, notes) = self.document(&mut pairs).map_err(unfit)?;
             to.write_all(text.as_bytes()).map_err(failed)?;
             notes.iter().for_each(|text| note(text));
             pairs.len()
         } else {
-            if self.format == Format::Consul {
+            if self.format != Format::Ls {
                 // Output to stdout cannot be undone, so check all keys first.
-                each_page(snapshot, &mut leased.clone(), |pairs, before| {
-                    self.body(&pairs, before).map(drop).map_err(unfit)
-                })
-                .await?;
+                let is_consul = self.format == Format::Consul;
+                let check =
+                    |pairs: Vec<KvPair>, before| if is_consul { self.body(&pairs, before).map(drop) } else { Ok(()) };
+                source.rehearsal().each_page(|pairs, before| check(pairs, before).map_err(unfit)).await?;
             }
             let mut write = |text: String| to.write_all(text.as_bytes()).map_err(failed);
             write(self.head(snapshot.revision()))?;
-            let keys =
-                each_page(snapshot, leased, |pairs, before| write(self.body(&pairs, before).map_err(unfit)?)).await?;
+            let keys = source.each_page(|pairs, before| write(self.body(&pairs, before).map_err(unfit)?)).await?;
             write(self.tail(keys))?;
             keys
         };
@@ -125,21 +129,48 @@ impl Writer {
 
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// Calls `each` with every page's pairs and the number of pairs before that page. Returns the total number of pairs.
-pub(crate) async fn each_page(
-    snapshot: &Snapshot,
-    leased: &mut Leased,
-    mut each: impl FnMut(Vec<KvPair>, usize) -> Result<(), Failure>,
-) -> Result<usize, Failure> {
-    let mut pages = snapshot.list_opts(Target::Tree(""), ListOptions::default()).await?;
-    let mut keys = 0;
-    while let Some(mut page) = pages.next().await.transpose()? {
-        leased.retain(&mut page.pairs);
-        let count = page.pairs.len();
-        each(page.pairs, keys)?;
-        keys += count;
-        // Yield between pages, so that signals are handled.
-        tokio::task::yield_now().await;
+/// The keys that an export writes.
+#[derive(Debug)]
+pub(crate) struct Export<'a> {
+    pub(crate) snapshot: &'a Snapshot,
+    pub(crate) leased: Leased,
+    /// Whether the destination can record when a key expires.
+    pub(crate) records_expiry: bool,
+    pub(crate) progress: ProgressBar,
+}
+
+impl Export<'_> {
+    /// Returns a copy for a pass that only checks the keys.
+    pub(crate) fn rehearsal(&self) -> Self {
+        Self { leased: self.leased.clone(), progress: ProgressBar::hidden(), ..*self }
     }
-    Ok(keys)
+
+    /// Calls `each` with every page's pairs and the number of pairs before that page. Returns the total number of pairs.
+    ///
+    /// # Errors
+    /// Fails at the first leased key if the destination cannot record its expiry.
+    pub(crate) async fn each_page(
+        &mut self,
+        mut each: impl FnMut(Vec<KvPair>, usize) -> Result<(), Failure>,
+    ) -> Result<usize, Failure> {
+        let mut pages = self.snapshot.list_opts(Target::Tree(""), ListOptions::default()).await?;
+        let mut keys = 0;
+        while let Some(mut page) = pages.next().await.transpose()? {
+            if self.records_expiry && self.leased.choice == LeasedKeys::Expire {
+                read_expiries(self.snapshot, &mut page.pairs).await?;
+            } else {
+                self.leased.apply(&mut page.pairs);
+            }
+            if let Some(pair) = page.pairs.iter().find(|pair| pair.is_leased() && !self.records_expiry) {
+                return Err(cannot_expire(&pair.key, "only the formats `kvdb` and `ls` record that"));
+            }
+            let count = page.pairs.len();
+            each(page.pairs, keys)?;
+            keys += count;
+            self.progress.inc(count as u64);
+            // Yield between pages, so that signals are handled.
+            tokio::task::yield_now().await;
+        }
+        Ok(keys)
+    }
 }

@@ -9,6 +9,7 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 
 use super::{Sink, array, value_from_base64};
+use crate::files::Expiry;
 use crate::key;
 use crate::output::pair_json;
 
@@ -18,6 +19,7 @@ struct Line {
     key: String,
     value: Option<String>,
     value_base64: Option<String>,
+    expires_at: Option<String>,
     #[serde(flatten)]
     others: BTreeMap<String, IgnoredAny>,
 }
@@ -28,7 +30,8 @@ pub(super) fn read(from: &mut dyn Read, each: Sink<'_>) -> Result<(), String> {
     let head = from.fill_buf().map_err(serde_json::Error::io).map_err(damaged)?;
     let mut each = |line: Line| {
         let is_leased = ["lease", "ttl_ms"].into_iter().any(|field| line.others.contains_key(field));
-        pair(line).map(|(key, value)| each(key, value, is_leased))
+        let expiry = line.expires_at.as_deref().map_or(Expiry::unknown_if(is_leased), Expiry::parse);
+        pair(line).map(|(key, value)| each(key, value, expiry))
     };
     if head.trim_ascii_start().starts_with(b"[") {
         return array::read(from, damaged, &mut each);

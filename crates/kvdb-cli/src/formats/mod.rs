@@ -22,7 +22,7 @@ mod tree;
 mod unfit;
 mod yaml;
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::error::Error as _;
 use std::io::{self, Read};
 use std::path::Path;
@@ -34,12 +34,12 @@ use kvdb::internal::text::{self, NotText};
 use kvdb::prelude::*;
 use kvdb::recipes;
 
-pub(crate) use self::export::{Writer, each_page};
+pub(crate) use self::export::{Export, Writer};
 use self::keys::Keys;
 pub(crate) use self::source::Limits;
 use self::unfit::{Unfit, key_as_text, value_as_text};
 use crate::failure::Failure;
-use crate::files::Leased;
+use crate::files::Expiry;
 use crate::key;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -98,15 +98,15 @@ impl Format {
     }
 }
 
-/// Takes the key and the value of each pair of a file, and whether the key had a lease or a TTL.
-pub(crate) type Sink<'a> = &'a mut dyn FnMut(String, Bytes, bool);
+/// Takes the key and the value of each pair of a file, and when the key ends.
+pub(crate) type Sink<'a> = &'a mut dyn FnMut(String, Bytes, Expiry);
 
 /// What a file holds.
 #[derive(Debug, Default)]
 struct Content {
     pairs: Vec<(String, Bytes)>,
     /// The keys that had a lease or a TTL.
-    leased: HashSet<String>,
+    leased: HashMap<String, Expiry>,
     /// Notes about anything in the file that the pairs don't preserve.
     notes: Vec<String>,
 }
@@ -129,7 +129,7 @@ pub(crate) struct Options {
 /// Fails if any part of the file cannot be read or a limit is exceeded. `each` may already have received some pairs.
 pub(crate) fn read(path: &Path, options: &Options, notes: &mut Vec<String>, each: Sink<'_>) -> Result<Format, Failure> {
     let Options { format, limits, .. } = *options;
-    let name = if path.as_os_str() == "-" { "stdin".to_owned() } else { crate::files::shown(path) };
+    let name = name_of(path);
     let mut read = || {
         let by_name = Format::of_name(path);
         let mut input = source::open(path, format, by_name, limits)?;
@@ -162,20 +162,41 @@ pub(crate) fn read(path: &Path, options: &Options, notes: &mut Vec<String>, each
             content.notes.push(format!("{name} is empty; check the program that wrote it"));
         }
         for (key, value) in content.pairs {
-            let is_leased = content.leased.contains(&key);
-            each(key, value, is_leased);
+            let expiry = content.leased.get(&key).copied().unwrap_or_default();
+            each(key, value, expiry);
         }
         *notes = content.notes;
         Ok(format)
     };
-    read().map_err(|problem| {
-        let (kind, why) = match problem {
-            Problem::Io(error) => return Failure::Io(format!("cannot read {name}"), error),
-            Problem::TooLarge(why) => ("TooLarge", why),
-            Problem::Invalid(why) => ("Serialization", why),
-        };
-        Failure::Refused { kind, message: format!("cannot import {name}: {}", printable(&why)) }
-    })
+    read().map_err(|problem: Problem| problem.failure("import", &name))
+}
+
+/// Reads a whole snapshot in kvdb's own format (`-` is stdin). `verb` says what the command does with it.
+pub(crate) fn read_snapshot(path: &Path, limits: Limits, verb: &str) -> Result<recipes::Dump, Failure> {
+    let read = || {
+        let bytes = source::open(path, Some(Format::Kvdb), None, limits)?.bytes()?;
+        let text = text::decode(&bytes)?;
+        limits.check(Format::Kvdb, &text)?;
+        let format = detect::format(&text, None, Format::of_name(path))?;
+        if format != Format::Kvdb || !text.trim_start().starts_with('{') {
+            return Err(Problem::Invalid(
+                "it is not a file of `kvdb snapshot`; `kvdb import` reads other formats".to_owned(),
+            ));
+        }
+        Ok(recipes::Dump::parse(text.as_bytes()).map_err(with_cause)?)
+    };
+    read().map_err(|problem| problem.failure(verb, &name_of(path)))
+}
+
+fn name_of(path: &Path) -> String {
+    if path.as_os_str() == "-" { "stdin".to_owned() } else { crate::files::shown(path) }
+}
+
+fn with_cause(error: Error) -> String {
+    match error.source() {
+        Some(cause) => format!("{}: {cause}", error.message()),
+        None => error.message().to_owned(),
+    }
 }
 
 /// `text` must not contain a NUL, which the YAML parser would take for the end of the file.
@@ -186,9 +207,9 @@ fn parse(format: Format, text: &str, options: &Options) -> Result<Content, Strin
     let mut keys = Keys::new(options);
     match format {
         Format::Kvdb | Format::Consul | Format::Ls => {
-            let (mut pairs, mut leased) = (Vec::new(), HashSet::new());
-            let notes = read_dump(format, &mut text.as_bytes(), &mut |key, value, is_leased| {
-                leased.extend(is_leased.then(|| key.clone()));
+            let (mut pairs, mut leased) = (Vec::new(), HashMap::new());
+            let notes = read_dump(format, &mut text.as_bytes(), &mut |key, value, expiry| {
+                leased.extend((expiry != Expiry::Never).then(|| (key.clone(), expiry)));
                 pairs.push((key, value));
             })?;
             return Ok(Content { pairs, leased, notes });
@@ -210,13 +231,10 @@ fn read_dump(format: Format, from: &mut dyn Read, each: Sink<'_>) -> Result<Vec<
         Format::Consul => return consul::read(from, each),
         Format::Ls => ls::read(from, each)?,
         _ => recipes::deserialize_from(from, |pair| {
-            let is_leased = Leased::has_lease(&pair);
-            each(pair.key, pair.value, is_leased);
+            let expiry = Expiry::of(&pair);
+            each(pair.key, pair.value, expiry);
         })
-        .map_err(|error| match error.source() {
-            Some(cause) => format!("{}: {cause}", error.message()),
-            None => error.message().to_owned(),
-        })?,
+        .map_err(with_cause)?,
     }
     Ok(Vec::new())
 }
@@ -227,6 +245,17 @@ enum Problem {
     Io(io::Error),
     TooLarge(String),
     Invalid(String),
+}
+
+impl Problem {
+    fn failure(self, verb: &str, name: &str) -> Failure {
+        let (kind, why) = match self {
+            Self::Io(error) => return Failure::Io(format!("cannot read {name}"), error),
+            Self::TooLarge(why) => ("TooLarge", why),
+            Self::Invalid(why) => ("Serialization", why),
+        };
+        Failure::Refused { kind, message: format!("cannot {verb} {name}: {}", printable(&why)) }
+    }
 }
 
 impl From<NotText> for Problem {

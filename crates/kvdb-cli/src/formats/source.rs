@@ -197,10 +197,10 @@ impl Input {
         let from = text::without_mark(&head).chain(rest);
         let mut from =
             Limited { from, packed, limits, limit, bytes: 0, keys: &keys, entry_bytes: &entry_bytes, problem: None };
-        let parsed = parse(&mut from, &mut |key, value, is_leased| {
+        let parsed = parse(&mut from, &mut |key, value, expiry| {
             keys.set(keys.get() + 1);
             entry_bytes.set(0);
-            each(key, value, is_leased);
+            each(key, value, expiry);
         });
         from.problem.map_or_else(|| Ok(parsed?), Err)
     }

@@ -65,8 +65,8 @@ fn an_empty_copy_of_plain_zookeeper_data_has_a_note() {
     let kvdb = Kvdb::new();
     kvdb.ok(&["--store", &format!("{uri}?layout=plain"), "put", "theirs", "1"]);
     for arguments in [
-        &["--store", uri, "export", "a.json"][..],
-        &["--store", uri, "snapshot"],
+        &["--store", uri, "export", "a.json", "--allow-empty"][..],
+        &["--store", uri, "snapshot", "--allow-empty"],
         &["mirror", uri, "mem:", "--once"],
         &["mirror", uri, "mem:", "--dry-run"],
         &["diff", uri, "mem:"],
@@ -74,7 +74,7 @@ fn an_empty_copy_of_plain_zookeeper_data_has_a_note() {
     ] {
         assert!(kvdb.fails(0, arguments).contains("`?layout=plain`"), "{arguments:?}");
     }
-    kvdb.ok(&["--store", uri, "snapshot", "--prefix", "nothing"]);
+    kvdb.ok(&["--store", uri, "snapshot", "--prefix", "nothing", "--allow-empty"]);
 }
 
 #[test]

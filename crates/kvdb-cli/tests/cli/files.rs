@@ -192,7 +192,7 @@ fn a_snapshot_can_be_piped_into_another_store() {
     let ran = kvdb.run_with(&[&copy, ["import", "-"].as_slice()].concat(), &dump.bytes);
     assert_eq!((ran.code, ran.out.as_str()), (0, "imported 2 keys\n"), "{ran:?}");
     let pair = kvdb.run(&[&copy, ["--json", "get", "b"].as_slice()].concat()).json();
-    assert_eq!((&pair["value"], pair.get("lease")), (&json!("2"), None));
+    assert_eq!((&pair["value"], pair.get("lease").is_some()), (&json!("2"), true));
     let array =
         br#"[{"Key":"x/y","Value":"AAE=","Action":2},{"Key":"/x//z","Value":null},{"Key":"x/z","Value":"MQ=="}]"#;
     assert_eq!(kvdb.run_with(&[&copy, ["import", "-"].as_slice()].concat(), array).code, 0);
@@ -223,7 +223,7 @@ fn a_damaged_snapshot_is_an_error_and_nothing_is_written() {
     }
     let dump = kvdb.ok(&["--store", "redb:full.redb", "snapshot"]);
     let cut = dump.get(..dump.len() / 2).unwrap().to_owned();
-    let newer = dump.replacen("\"version\":1", "\"version\":2", 1);
+    let newer = dump.replacen("\"version\":2", "\"version\":3", 1);
     assert_ne!(newer, dump);
     for (text, says) in
         [(cut, "truncated"), (newer, "newer"), (String::new(), "truncated"), ("{}".to_owned(), "not a dump")]

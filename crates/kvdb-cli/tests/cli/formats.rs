@@ -30,7 +30,7 @@ pub(crate) fn on(kvdb: &Kvdb, store: &str, arguments: &[&str]) -> Ran {
 }
 
 pub(crate) fn pairs(kvdb: &Kvdb, store: &str) -> BTreeMap<String, Vec<u8>> {
-    let pairs = kvdb::recipes::deserialize(&on(kvdb, store, &["snapshot"]).bytes).unwrap();
+    let pairs = kvdb::recipes::deserialize(&on(kvdb, store, &["snapshot", "--allow-empty"]).bytes).unwrap();
     pairs.into_iter().map(|pair| (pair.key, pair.value.into())).collect()
 }
 

@@ -52,7 +52,9 @@ fn keys_and_differences_have_colors_only_at_a_terminal() {
     assert_eq!(kvdb.ok(&["ls"]), "a\t1\n");
     assert_eq!(kvdb.show_at_terminal(&["tree"]).1, ".\n└── \x1b[36ma\x1b[0m = 1\n");
     let (_, shown) = kvdb.show_at_terminal(&["diff", "redb:kvdb.redb", "redb:b.redb", "--keys"]);
-    assert_eq!(shown, "\x1b[31m- a\x1b[0m\n\x1b[32m+ b\x1b[0m\n");
+    // Each line replaces the progress counter.
+    let lines = Vec::from_iter(shown.split('\n').map(|line| line.rsplit("\x1b[2K").next().unwrap()));
+    assert_eq!(lines, ["\x1b[31m- a\x1b[0m", "\x1b[32m+ b\x1b[0m", ""]);
 }
 
 #[test]

@@ -5,7 +5,6 @@
 
 mod admin;
 mod backups;
-mod bad_backups;
 mod bad_input;
 mod behaviour;
 mod bench;
@@ -21,7 +20,9 @@ mod edit_json;
 mod elect;
 mod empty_directories;
 mod env_files;
+mod server_backups;
 // These tests use `/proc`, `flock` and `setsid`. On other systems `./test` reports them as skipped.
+mod copies;
 #[cfg(target_os = "linux")]
 mod events;
 mod faulty_store;
@@ -45,7 +46,7 @@ mod mirror;
 mod operator_commands;
 mod queue_jobs;
 mod redis;
-mod restores;
+mod restore;
 mod restricted_servers;
 mod safety;
 mod shards;

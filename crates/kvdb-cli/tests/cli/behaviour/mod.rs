@@ -56,6 +56,9 @@ impl Case {
     fn start(store: &Store<'_>, command: &str, flags: &[&str], expected: &'static str) -> Self {
         let kvdb = Kvdb::new();
         fs::write(kvdb.path("in.json"), r#"{"a":"1"}"#).unwrap();
+        let pair = r#"{"key":"a","value":"","created_revision":2,"modified_revision":2,"version":1}"#;
+        let dump = format!(r#"{{"format":"kvdb-dump","version":1,"revision":2,"pairs":[{pair}]}}"#);
+        fs::write(kvdb.path("old.json"), dump).unwrap();
         let uri = format!("{}&domain={}", store.uri, kvdb.path("").file_name().unwrap().display());
         if store.is_healthy {
             kvdb.fails(0, &["--store", &uri, "put", "k", "v"]);

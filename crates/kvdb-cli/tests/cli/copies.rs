@@ -22,6 +22,12 @@ fn notes(kvdb: &Kvdb, store: &str, arguments: &[&str]) -> String {
     ran.err
 }
 
+fn is_leased(kvdb: &Kvdb, store: &str, key: &str) -> bool {
+    let pair = on(kvdb, store, &["--json", "get", key]).json();
+    assert_eq!(pair.get("key").unwrap(), key);
+    pair.get("lease").is_some_and(|lease| !lease.is_null())
+}
+
 /// The store `ONE` with the permanent key `a` and the leased key `b/c`.
 fn with_a_leased_key() -> Kvdb {
     let kvdb = Kvdb::new();
@@ -46,8 +52,7 @@ fn after_a_restore_a_worker_gets_the_running_job_and_temp_starts() {
         assert_eq!(command.end().code, 0);
     }
 
-    let err = notes(&kvdb, TWO, &["import", "dump"]);
-    assert!(err.contains("1 key with a lease") && err.contains("`alive/me`") && err.contains("--skip-leased"), "{err}");
+    notes(&kvdb, TWO, &["import", "dump", "--make-permanent"]);
     assert_eq!(on(&kvdb, TWO, &["temp", "alive/me", "--", "true"]).code, 4);
     notes(&kvdb, THREE, &["import", "dump", "--skip-leased"]);
     notes(&kvdb, THREE, &["temp", "alive/me", "--", "true"]);
@@ -58,7 +63,7 @@ fn after_a_restore_a_worker_gets_the_running_job_and_temp_starts() {
 }
 
 #[test]
-fn import_counts_and_skips_the_leased_keys_of_every_dump_that_marks_them() {
+fn import_makes_no_leased_key_of_any_dump_permanent_unless_asked() {
     let kvdb = with_a_leased_key();
     let dumps = [
         on(&kvdb, ONE, &["snapshot"]).out,
@@ -74,32 +79,52 @@ fn import_counts_and_skips_the_leased_keys_of_every_dump_that_marks_them() {
         assert!(notes(&kvdb, &store, &["import", "dump", "--skip-leased"]).contains("left out 1 key"), "{dump}");
         assert_eq!(on(&kvdb, &store, &["ls"]).out, "a\t1\n", "{dump}");
         assert!(!notes(&kvdb, &store, &["import", "dump", "--exclude", "b/"]).contains("lease"), "{dump}");
-        assert!(notes(&kvdb, &store, &["import", "dump"]).contains("1 key with a lease"), "{dump}");
-        assert_eq!(on(&kvdb, &store, &["get", "b/c"]).code, 0, "{dump}");
+        let ran = on(&kvdb, &store, &["import", "dump"]);
+        if number == 0 {
+            assert!(ran.code == 0 && is_leased(&kvdb, &store, "b/c"), "{ran:?}");
+        } else {
+            assert!(
+                ran.code != 0 && ran.err.contains("--skip-leased") && ran.err.contains("--make-permanent"),
+                "{ran:?}"
+            );
+            assert_eq!(on(&kvdb, &store, &["get", "b/c"]).code, 3, "{dump}");
+            notes(&kvdb, &store, &["import", "dump", "--make-permanent"]);
+            assert!(!is_leased(&kvdb, &store, "b/c"), "{dump}");
+        }
     }
 }
 
 #[test]
-fn export_counts_the_leased_keys_if_the_format_cannot_mark_them() {
+fn export_refuses_leased_keys_if_the_format_cannot_record_their_expiry() {
     let kvdb = with_a_leased_key();
     for format in ["kvdb", "ls", "consul", "etcdctl", "json", "yaml", "toml"] {
-        let err = notes(&kvdb, ONE, &["export", "-", "--format", format]);
-        assert_eq!(err.contains("1 key with a lease"), !matches!(format, "kvdb" | "ls"), "{format}: {err}");
+        let ran = on(&kvdb, ONE, &["export", "-", "--format", format]);
+        if matches!(format, "kvdb" | "ls") {
+            let store = format!("redb:{format}.redb");
+            assert_eq!(kvdb.run_with(&["--store", &store, "import", "-"], &ran.bytes).code, 0, "{format}");
+            assert!(is_leased(&kvdb, &store, "b/c"), "{format}");
+        } else {
+            assert!(ran.code != 0 && ran.out.is_empty() && ran.err.contains("--make-permanent"), "{format}: {ran:?}");
+        }
         notes(&kvdb, ONE, &["export", format, "--format", format, "--skip-leased"]);
         notes(&kvdb, TWO, &["import", format, "--format", format]);
         assert_eq!(on(&kvdb, TWO, &["ls"]).out, "a\t1\n", "{format}");
     }
-    assert!(notes(&kvdb, ONE, &["export", "all/"]).contains("--skip-leased"));
+    assert!(on(&kvdb, ONE, &["export", "all/"]).err.contains("--skip-leased") && !kvdb.path("all").exists());
+    notes(&kvdb, ONE, &["export", "all/", "--make-permanent"]);
     assert_eq!(read_to_string(kvdb.path("all/b/c")).unwrap(), "2");
     assert!(notes(&kvdb, ONE, &["export", "some/", "--skip-leased"]).contains("left out 1 key"));
     assert!(kvdb.path("some/a").exists() && !kvdb.path("some/b").exists());
 }
 
 #[test]
-fn mirror_counts_and_skips_leased_keys() {
+fn mirror_copies_or_skips_leased_keys() {
     let kvdb = with_a_leased_key();
     let mirror = |flags: &[&str]| notes(&kvdb, ONE, &[&["mirror", ONE, TWO, "--once"], flags].concat());
-    assert!(mirror(&[]).contains("1 key with a lease"));
+    mirror(&[]);
+    assert!(is_leased(&kvdb, TWO, "b/c"));
+    mirror(&["--make-permanent"]);
+    assert!(!is_leased(&kvdb, TWO, "b/c"));
     assert_eq!(on(&kvdb, TWO, &["ls"]).out, "a\t1\nb/c\t2\n");
     assert!(on(&kvdb, ONE, &["mirror", ONE, TWO, "--dry-run", "--skip-leased"]).out.contains("b/c"));
     assert!(mirror(&["--skip-leased", "--compare"]).contains("left out 1 key"));
