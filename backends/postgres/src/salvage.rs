@@ -34,7 +34,7 @@ async fn refuse_foreign_tables(link: &Link) -> Result<()> {
     let sql = format!(
         "SELECT min(relname::text) AS name FROM pg_class JOIN pg_namespace space ON space.oid = relnamespace
         WHERE nspname = '{schema}' AND relkind IN ('r', 'p', 'v', 'm', 'f')
-            AND relname NOT IN ('log', 'head', 'flushed', 'leases', 'deadlines', 'meta', 'lost')"
+            AND relname NOT IN ('log', 'head', 'flushed', 'leases', 'deadlines', 'meta', 'lost', 'entries', 'kvdb_copy')"
     );
     let row = link.row(&sql, &[]).await?;
     let Some(name) = column::<Option<&str>>(&row, "name")? else { return Ok(()) };

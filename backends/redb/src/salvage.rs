@@ -12,7 +12,7 @@ use crate::file::sync_name;
 
 /// Parts of the messages about an intact file of another program or another release.
 const INTACT: [&str; 4] =
-    ["a Bolt file", "of another program", "the file is not a kvdb store", "the release that wrote it"];
+    ["a Bolt file", "of another program", "is not a kvdb store: name another", "the release that wrote it"];
 
 pub(crate) const SALVAGE: Salvage = Salvage {
     is_damage: |error| *error == ErrorKind::Corrupt && !INTACT.iter().any(|text| error.message().contains(text)),

@@ -6,7 +6,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use kvdb_core::registry::Salvage;
 
 use crate::connect::{complete, read};
-use crate::{Error, Kvdb as _, KvdbExt as _, Options, Result};
+use crate::{Error, ErrorKind, Kvdb as _, KvdbExt as _, Options, Result};
 
 /// A store that its backend reports as damaged: a corrupt file, a Redis store that has lost one of its keys, or a
 /// PostgreSQL store that has lost a table.
@@ -23,7 +23,7 @@ use crate::{Error, Kvdb as _, KvdbExt as _, Options, Result};
 pub struct DamagedStore {
     error: Error,
     salvage: Salvage,
-    endpoints: Vec<String>,
+    uri: String,
     options: Options,
 }
 
@@ -34,13 +34,11 @@ impl DamagedStore {
     /// Returns any error that does not report such damage. See [`connect_with`](crate::connect_with).
     pub async fn find(uri: &str, options: Options) -> Result<Option<Self>> {
         let Err(error) = read_everything(uri, options.clone()).await else { return Ok(None) };
-        let (uri, options) = read(uri, options)?;
-        let Some(salvage) = uri.conventions().salvage.filter(|salvage| (salvage.is_damage)(&error)) else {
-            return Err(error);
-        };
-        let endpoints = uri.endpoints();
-        let options = complete(uri.conventions().factory, &endpoints, options.except(&["domain"]))?;
-        Ok(Some(Self { error, salvage, endpoints, options }))
+        let salvage = read(uri, options.clone())?.0.conventions().salvage;
+        match salvage.filter(|salvage| (salvage.is_damage)(&error)) {
+            Some(salvage) => Ok(Some(Self { error, salvage, uri: uri.to_owned(), options })),
+            None => Err(error),
+        }
     }
 
     /// Returns the error with which the backend has reported the damage.
@@ -54,10 +52,17 @@ impl DamagedStore {
     /// This affects every domain: the next handle creates an empty store.
     ///
     /// # Errors
-    /// Fails if the store cannot be reached, or if the user may not rename it.
+    /// Fails if the store cannot be reached, or if the user may not rename it. Returns `Modified` if the store is no longer
+    /// damaged.
     pub async fn set_aside(self) -> Result<String> {
+        if Self::find(&self.uri, self.options.clone()).await?.is_none() {
+            return Err(Error::new(ErrorKind::Modified, "the store is no longer damaged, so nothing was moved"));
+        }
+        let (uri, options) = read(&self.uri, self.options)?;
+        let endpoints = uri.endpoints();
+        let options = complete(uri.conventions().factory, &endpoints, options.except(&["domain"]))?;
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        (self.salvage.set_aside)(self.endpoints, self.options, format!("damaged_{}", now.as_millis())).await
+        (self.salvage.set_aside)(endpoints, options, format!("damaged_{}", now.as_millis())).await
     }
 }
 

@@ -188,7 +188,8 @@ async fn close(core: Arc<Core>, leases: Arc<Leases>, is_blocked: oneshot::Sender
 #[deny(clippy::missing_trait_methods)]
 impl Kvdb for Snapshot {
     fn info(&self) -> Info {
-        Info { directories: self.directories().map(<[String]>::to_vec), ..self.core().info() }
+        let directories = self.store().info().directories.and(self.directories().map(<[String]>::to_vec));
+        Info { directories, ..self.core().info() }
     }
 
     fn capabilities(&self) -> Capabilities {

@@ -25,7 +25,8 @@ pub struct Info {
     pub(crate) slashes: Slashes,
     pub(crate) compat: Compat,
     pub(crate) turns: Turns,
-    /// The directories whose keys a list of the whole domain returns, or `None` if those keys form no directories.
+    /// The directories whose keys a list of the whole domain returns. It is `None` if those keys form no directories, or if
+    /// the store has hidden keys from a list.
     pub(crate) directories: Option<Vec<String>>,
 }
 
@@ -36,6 +37,7 @@ impl Info {
         details: Vec<(&'static str, String)>,
         turns: Turns,
     ) -> Self {
+        let hides_keys = details.iter().any(|(name, _)| *name == crate::backend::details::FILTERED_LISTS);
         Self {
             backend,
             domain,
@@ -44,7 +46,7 @@ impl Info {
             slashes: Slashes::Keep,
             compat: Compat::None,
             turns,
-            directories: Some(vec![String::new()]),
+            directories: (!hides_keys).then(|| vec![String::new()]),
         }
     }
 

@@ -18,6 +18,7 @@ tests! {
     Simulator {
         "9.11 each one-shot mirror renews the copies, even those that have expired", needs(TTL) => renewed;
         "9.11 a copy follows a key that gains or loses its TTL", needs(TTL) => changing_lease;
+        "9.11 a key that a mirror has skipped is no proof of a loss", needs(TTL) => skipped_before;
         "9.11 a mirror leaves the target's own leased keys alone", needs(TTL) => own_keys;
     }
 }
@@ -155,6 +156,20 @@ async fn changing_lease(ctx: Ctx) -> Proof {
     from.put("m/a", "1").await?;
     once(&from, &to).run().await?;
     ensure_eq!(time_left(&to, "m/a").await?, None);
+    Ok(())
+}
+
+async fn skipped_before(ctx: Ctx) -> Proof {
+    let from = kvdb::connect("mem:").await?;
+    let to = ctx.open().await?;
+    from.put("m/skipped", "1").ttl(HOUR).await?;
+    from.put("m/obsolete", "1").await?;
+    once(&from, &to).skip_leased().run().await?;
+    from.put("m/skipped", "2").await?;
+    from.delete("m/obsolete").await?;
+    from.compact(from.put("m/z", "1").await?.modified_index).await?;
+    once(&from, &to).make_permanent().run().await?;
+    ensure_eq!(to.list("m").names().await?, ["m/skipped", "m/z"]);
     Ok(())
 }
 

@@ -11,8 +11,8 @@ use super::Run;
 use crate::dry_run::{Change, DryRun};
 use crate::failure::{Failure, error_json};
 use crate::files::{
-    BadName, Exclude, Extent, Item, Leased, LeasedFlags, Scan, Selection, Spool, cannot_expire, compare, load, refusal,
-    remark_if_ignored, scan, shown,
+    BadName, Compared, EqualLeased, Exclude, Extent, Item, Leased, LeasedFlags, Scan, Selection, Spool, cannot_expire,
+    compare, load, refusal, remark_if_ignored, scan, shown,
 };
 use crate::formats::{self, Format};
 use crate::key;
@@ -99,8 +99,9 @@ impl Run for Import {
                 let skipped = plan.skipped;
                 if self.dry_run {
                     let mut dry_run = DryRun::new(out);
-                    compare(kv, selected(&mut plan.items, &plan.good), &plan.extent, |item, change| {
-                        change.map_or(Ok(()), |change| dry_run.change_with(change, &item.key, &[("bytes", item.bytes)]))
+                    compare(kv, selected(&mut plan.items, &plan.good), &plan.extent, |item, compared| {
+                        let Compared::Differs(change) = compared else { return Ok(()) };
+                        dry_run.change_with(change, &item.key, &[("bytes", item.bytes)])
                     })
                     .await?;
                     return dry_run.finish_with(&[
@@ -109,7 +110,7 @@ impl Run for Import {
                         ("skipped", skipped),
                     ]);
                 }
-                let unchanged = plan.leave_out_unchanged(kv, self.force).await?;
+                let unchanged = plan.leave_out_unchanged(kv, self.force, self.leased.choice()).await?;
                 let progress = progress_bar(Some(plan.extent.keys - unchanged), "keys");
                 let loaded = load(kv, selected(&mut plan.items, &plan.good), self.force, &progress).await;
                 progress.finish_and_clear();
@@ -257,17 +258,21 @@ fn selected(items: &mut Spool, good: &[bool]) -> impl Iterator<Item = Result<Ite
 
 impl Plan {
     /// Leaves out the keys that already have their value, and returns their number. Writing them again would detach them
-    /// from the lease of another program.
+    /// from the lease of another program, so `force` does that only for [`EqualLeased::expiring_early`] ones.
     ///
     /// # Errors
     /// Fails if a key already has a different value in the store, unless `force` is set.
-    async fn leave_out_unchanged(&mut self, kv: &Handle, force: bool) -> Result<u64, Failure> {
+    async fn leave_out_unchanged(&mut self, kv: &Handle, force: bool, leased: LeasedKeys) -> Result<u64, Failure> {
         /// How many keys the error names.
         const EXAMPLES: usize = 3;
         let (mut changed, mut overwritten, mut examples) = (Vec::new(), 0, Vec::new());
-        compare(kv, selected(&mut self.items, &self.good), &self.extent, |Item { key, .. }, change| {
-            changed.push(change.is_some());
-            if matches!(change, Some(Change::Overwrite)) {
+        let mut equal = EqualLeased::default();
+        compare(kv, selected(&mut self.items, &self.good), &self.extent, |Item { key, expiry, .. }, compared| {
+            if let Compared::Equals(pair) = compared {
+                equal.add(changed.len(), pair, *expiry);
+            }
+            changed.push(matches!(compared, Compared::Differs(_)));
+            if matches!(compared, Compared::Differs(Change::Overwrite)) {
                 overwritten += 1;
                 if examples.len() < EXAMPLES {
                     examples.push(format!("`{}`", key::short(key)));
@@ -283,6 +288,11 @@ impl Plan {
                  overwrite, or --dry-run to see all"
             );
             return Err(Failure::Refused { kind: "KeysExist", message });
+        }
+        for place in equal.expiring_early(kv, force, leased).await? {
+            if let Some(is_changed) = changed.get_mut(place) {
+                *is_changed = true;
+            }
         }
         for (good, is_changed) in self.good.iter_mut().filter(|good| **good).zip(&changed) {
             *good = *is_changed;

@@ -43,21 +43,28 @@ fn is_utf8(key: &str) -> bool {
     key_text::to_bytes(key).is_ok_and(|bytes| *bytes == *key.as_bytes())
 }
 
-/// Calls `each` for every item, with the change that an import would make. The items are sorted.
+#[derive(Clone, Copy)]
+pub(crate) enum Compared<'a> {
+    Differs(Change),
+    Equals(&'a KvPair),
+}
+
+/// Calls `each` for every item, with the change that an import would make or the pair that has its value already.
+/// The items are sorted.
 ///
 /// Lists the key range that the items span. Where that range holds mostly unrelated keys, reads the items individually.
 pub(crate) async fn compare(
     kv: &Handle,
     mut items: impl Iterator<Item = Result<Item, Failure>>,
     extent: &Extent,
-    mut each: impl FnMut(&Item, Option<Change>) -> Result<(), Failure>,
+    mut each: impl FnMut(&Item, Compared<'_>) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let mut report = |item: &Item, found: Option<KvPair>| match found {
-        None => each(item, Some(Change::Create)),
+        None => each(item, Compared::Differs(Change::Create)),
         Some(pair) if pair.value.len() as u64 != item.bytes || pair.value != item.value()? => {
-            each(item, Some(Change::Overwrite))
+            each(item, Compared::Differs(Change::Overwrite))
         }
-        Some(_) => each(item, None),
+        Some(pair) => each(item, Compared::Equals(&pair)),
     };
     let mut listed = Listed { kv, last: &extent.last, pages: None, page: Vec::new().into_iter().peekable(), uses: 0 };
     while let Some(item) = items.next().transpose()? {

@@ -1,10 +1,10 @@
 //! Keys with a lease or a TTL, whose copies must not outlive them.
 
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use clap::Args;
-use kvdb::KvPair;
-use kvdb::recipes::{LeasedKeys, Queue};
+use kvdb::recipes::{LeasedKeys, Queue, read_expiries};
+use kvdb::{Handle, KvPair};
 
 use crate::failure::Failure;
 use crate::key;
@@ -102,6 +102,57 @@ impl Leased {
         if let Some(first) = &self.first_skipped {
             note(&format!("left out {} with a lease or a TTL, such as `{first}`", count_keys(self.skipped)));
         }
+    }
+}
+
+/// The leased keys of the store that already have the value of an import.
+#[derive(Debug, Default)]
+pub(crate) struct EqualLeased {
+    pairs: Vec<KvPair>,
+    /// For each pair, its place in the import and the expiry that it has there.
+    places: Vec<usize>,
+    expiries: Vec<Expiry>,
+}
+
+impl EqualLeased {
+    pub(crate) fn add(&mut self, place: usize, pair: &KvPair, expiry: Expiry) {
+        if pair.is_leased() {
+            self.pairs.push(pair.clone());
+            self.places.push(place);
+            self.expiries.push(expiry);
+        }
+    }
+
+    /// Returns the places of the keys that must be written again, because they would expire earlier than the import says.
+    /// Prints a note about those that the flags don't allow.
+    pub(crate) async fn expiring_early(
+        mut self,
+        kv: &Handle,
+        force: bool,
+        leased: LeasedKeys,
+    ) -> Result<Vec<usize>, Failure> {
+        /// How much of a TTL an earlier import of the same file can have rounded off.
+        const ROUNDING: Duration = Duration::from_secs(2);
+        read_expiries(kv, &mut self.pairs).await?;
+        let mut rewritten = Vec::new();
+        let mut kept = Vec::new();
+        for ((pair, place), expiry) in self.pairs.iter().zip(self.places).zip(self.expiries) {
+            let may_rewrite = match expiry {
+                Expiry::At(time) if pair.expires_at.is_some_and(|end| end + ROUNDING < time) => force,
+                Expiry::Never => force && leased == LeasedKeys::MakePermanent,
+                Expiry::At(_) | Expiry::Unknown => continue,
+            };
+            if may_rewrite { rewritten.push(place) } else { kept.push(&pair.key) }
+        }
+        if let Some(first) = kept.first() {
+            note(&format!(
+                "the store has {} with the same value but an earlier expiry, such as `{}`; --force renews such keys, and \
+                 with --make-permanent it removes their leases",
+                count_keys(kept.len() as u64),
+                key::short(first)
+            ));
+        }
+        Ok(rewritten)
     }
 }
 

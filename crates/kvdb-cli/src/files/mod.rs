@@ -13,11 +13,11 @@ mod write;
 
 use std::path::Path;
 
-pub(crate) use compare::{Extent, compare};
+pub(crate) use compare::{Compared, Extent, compare};
 pub(crate) use exclude::Exclude;
 pub use import::import_directory;
 pub(crate) use import::{Item, Source, load};
-pub(crate) use leased::{Expiry, Leased, LeasedFlags, cannot_expire};
+pub(crate) use leased::{EqualLeased, Expiry, Leased, LeasedFlags, cannot_expire};
 pub(crate) use name::refusal;
 pub(crate) use scan::{BadName, Scan, Selection, scan};
 pub(crate) use spool::Spool;

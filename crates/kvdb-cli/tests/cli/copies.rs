@@ -95,6 +95,21 @@ fn import_makes_no_leased_key_of_any_dump_permanent_unless_asked() {
 }
 
 #[test]
+fn a_forced_import_renews_an_equal_key_that_would_expire_too_early() {
+    let kvdb = with_a_leased_key();
+    notes(&kvdb, ONE, &["snapshot", "dump"]);
+    notes(&kvdb, TWO, &["put", "b/c", "2", "--ttl", "10m"]);
+    assert!(notes(&kvdb, TWO, &["import", "dump"]).contains("`b/c`"));
+    let imported = |store, flags: &[&str]| on(&kvdb, store, &[&["import", "dump", "--force"], flags].concat()).out;
+    assert!(imported(TWO, &[]).starts_with("imported 1 key,"));
+    for store in [ONE, TWO] {
+        assert!(imported(store, &[]).starts_with("imported 0 keys"));
+    }
+    imported(TWO, &["--make-permanent"]);
+    assert!(!is_leased(&kvdb, TWO, "b/c"));
+}
+
+#[test]
 fn export_refuses_leased_keys_if_the_format_cannot_record_their_expiry() {
     let kvdb = with_a_leased_key();
     for format in ["kvdb", "ls", "consul", "etcdctl", "json", "yaml", "toml"] {

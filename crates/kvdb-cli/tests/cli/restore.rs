@@ -199,13 +199,37 @@ fn a_corrupt_file_is_set_aside() {
     assert!(fs::read(remains).unwrap()[4096..] == bytes[4096..]);
 }
 
+#[tokio::test]
+async fn a_store_that_was_repaired_in_the_meantime_is_not_set_aside() {
+    let app = App::changed(FILE);
+    let file = app.kvdb.path("kvdb.redb");
+    let intact = fs::read(&file).unwrap();
+    fs::write(&file, [&intact[..4096], &vec![0xAB; intact.len() - 4096]].concat()).unwrap();
+    let damaged = kvdb::DamagedStore::find(&format!("redb:{}", file.display()), kvdb::Options::new()).await.unwrap();
+    fs::write(&file, intact).unwrap();
+    assert_eq!(damaged.unwrap().set_aside().await.unwrap_err(), kvdb::ErrorKind::Modified);
+    assert_eq!(app.ok("get a"), "bad");
+}
+
+#[test]
+fn the_keys_that_a_restore_spares_or_makes_expire_are_named() {
+    let app = App::new(FILE);
+    for line in ["put spared 1 --ttl 1h", "put expiring 1 --ttl 1h", "snapshot backup.json", "put expiring 2"] {
+        app.ok(line);
+    }
+    let notes = app.run("restore backup.json --yes").err;
+    assert!(notes.contains("not be changed: `spared`") && notes.contains("undo: `expiring`"), "{notes}");
+}
+
 #[test]
 fn a_file_of_another_program_is_not_set_aside() {
     let app = App::changed(FILE);
     // The header of a Bolt file.
     let bolt = [&[0; 16][..], &0xED0C_DAED_u32.to_le_bytes(), &[0; 8192]].concat();
-    fs::write(app.kvdb.path("kvdb.redb"), bolt).unwrap();
-    app.assert_refused("restore backup.json --replace-store --whole-store --yes", "Bolt");
+    for content in [bolt, fs::read(app.kvdb.path("backup.json")).unwrap()] {
+        fs::write(app.kvdb.path("kvdb.redb"), content).unwrap();
+        app.assert_refused("restore backup.json --replace-store --whole-store --yes", "it is ");
+    }
     assert_eq!(app.files("damaged"), [] as [PathBuf; 0]);
 }
 
@@ -266,6 +290,15 @@ fn restore_after_bulk_changes(store: &str, keys: usize) {
     assert!(restored.json().get("undo").unwrap().as_str().is_none_or(|undo| undo.ends_with(&first)), "{restored:?}");
     app.ok(&format!("restore {first} --yes"));
     assert!(app.ok("ls") == bad);
+
+    // Undoing an interrupted restore ends it, so the next one starts with a new safety copy.
+    let mut child = app.kvdb.command(&app.arguments("restore backup.json --yes")).spawn().unwrap();
+    let saved = std::io::BufRead::lines(std::io::BufReader::new(child.stderr.take().unwrap()));
+    let saved = saved.map(Result::unwrap).find(|line| line.contains("saved the present keys")).unwrap();
+    child.kill().unwrap();
+    child.wait().unwrap();
+    app.ok(&format!("restore {} --yes --live", saved.rsplit(' ').next().unwrap()));
+    assert_eq!(app.files(".kvdb-restore").iter().filter(|path| path.extension().is_none()).count(), 0);
 
     let wait = "echo up; while [ -e backup.json ] && [ ! -e end ]; do sleep 0.05; done";
     let mut service = app.kvdb.start(&["--store", &app.uri, "lock", "leader", "--", "sh", "-c", wait]);

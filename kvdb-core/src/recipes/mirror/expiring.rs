@@ -44,7 +44,7 @@ impl Run {
         for part in pairs.chunks(KEYS_PER_READ) {
             self.write_leased(target, part, position).await?;
         }
-        if target.expiring() != self.leased.expiring() {
+        if target.omits_leased() != self.leased.omits_leased() {
             self.write(target, Batch::default(), position).await?;
         }
         Ok(())

@@ -119,7 +119,7 @@ impl Run {
 
     /// Commits a batch with a position, and adds it to the progress.
     async fn commit(&mut self, target: &mut Target, mut batch: Batch, position: &Position) -> Result<()> {
-        target.commit(&mut batch, &Position { expiring: self.leased.expiring(), ..position.clone() }).await?;
+        target.commit(&mut batch, &Position { omits_leased: self.leased.omits_leased(), ..position.clone() }).await?;
         let (copied, deleted, bytes) = batch.counts();
         self.progress.copied += copied;
         self.progress.deleted += deleted;

@@ -63,9 +63,13 @@ impl Leased {
         self.aside.values().cloned().collect()
     }
 
-    /// Returns the value of [`Position::expiring`](super::position::Position::expiring).
-    pub(super) fn expiring(&self) -> Option<bool> {
-        (self.policy == Policy::Expire).then_some(!self.has_all || !self.aside.is_empty())
+    /// Returns the value of [`Position::omits_leased`](super::position::Position::omits_leased).
+    pub(super) fn omits_leased(&self) -> Option<bool> {
+        match self.policy {
+            Policy::Copy => None,
+            Policy::Skip => Some(true),
+            Policy::Expire => Some(!self.has_all || !self.aside.is_empty()),
+        }
     }
 
     /// Records the new state of a key, and returns the policy for this change.

@@ -53,9 +53,9 @@ pub(super) struct Position {
     /// Whether a comparison that may delete is under way. Until it ends, `own` includes other writers' keys.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) unsurveyed: bool,
-    /// Set if the copies of leased keys have a TTL or are yet to be written. `false` means that the source had no such keys.
+    /// Set if leased keys may lack a permanent copy. `false` means that the source had no such keys.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) expiring: Option<bool>,
+    pub(super) omits_leased: Option<bool>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -134,7 +134,7 @@ impl Position {
             announced: None,
             newest: None,
             unsurveyed: false,
-            expiring: None,
+            omits_leased: None,
         }
     }
 

@@ -69,8 +69,8 @@ pub enum MirrorReason {
     TrimmingChanged,
     /// Other writers have changed or deleted copies in the target, or the target cannot show that they haven't.
     TargetChanged,
-    /// The last run gave the copies of leased keys a TTL, and this one does not.
-    ExpiringCopies,
+    /// The last run skipped the leased keys or gave their copies a TTL, and this one makes permanent copies.
+    LeasedKeys,
 }
 
 impl MirrorReason {
@@ -102,7 +102,7 @@ impl MirrorReason {
             Self::Asked => "comparing all keys, as requested",
             Self::TrimmingChanged => "the target's `trim_slashes` has changed; comparing all keys",
             Self::TargetChanged => "others may have changed the target; comparing all keys",
-            Self::ExpiringCopies => "the last run made the copies of leased keys expire; comparing all keys",
+            Self::LeasedKeys => "the last run made no permanent copies of leased keys; comparing all keys",
             Self::NameClash => "a trimmed name may belong to another key; comparing all keys",
         }
     }

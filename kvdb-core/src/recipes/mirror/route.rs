@@ -70,7 +70,7 @@ impl Route {
         position.copied.clone_from(&stored.copied);
         position.newest.clone_from(&stored.newest);
         position.unsurveyed = stored.unsurveyed;
-        position.expiring = stored.expiring;
+        position.omits_leased = stored.omits_leased;
         position
     }
 

@@ -196,10 +196,10 @@ impl Run {
     /// Makes one pass, which either resumes from the stored position or starts at the first key.
     async fn pass(&mut self, target: &mut Target, lock: &LockGuard) -> Result<(), Stop> {
         let position = target.read_position().await?;
-        let expiring = position.as_ref().and_then(|position| position.expiring);
-        self.leased.begin(expiring == Some(false));
-        if expiring == Some(true) && self.leased.policy != Policy::Expire {
-            self.pending_comparison.get_or_insert(MirrorReason::ExpiringCopies);
+        let omits_leased = position.as_ref().and_then(|position| position.omits_leased);
+        self.leased.begin(omits_leased == Some(false));
+        if omits_leased == Some(true) && self.leased.policy == Policy::Copy {
+            self.pending_comparison.get_or_insert(MirrorReason::LeasedKeys);
         }
         let facts = self.gather_facts(target.has_position(), position.as_ref()).await?;
         if let Some(stored) = position.as_ref().filter(|stored| stored.loss != facts.loss) {
@@ -214,7 +214,8 @@ impl Run {
         let expected = Expectation {
             is_exact: position.is_none() || self.pending_comparison == Some(MirrorReason::Asked),
             copied: complete.filter(|it| it.trim_slashes == Some(facts.target_trims)).map(|it| it.revision),
-            has_every_key: expiring.map_or(self.leased.policy == Policy::Copy, |expiring| !expiring),
+            has_every_key: omits_leased
+                .map_or(self.leased.policy == Policy::Copy && !self.settings.compare, |omits| !omits),
             missing_copy: match copies {
                 _ if self.is_source_confirmed => MissingCopy::Deleted,
                 Copies::Intact => MissingCopy::Restored,

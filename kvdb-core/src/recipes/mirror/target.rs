@@ -80,9 +80,9 @@ impl Target {
         self.ownership.own()
     }
 
-    /// Returns [`Position::expiring`] as it is stored.
-    pub(super) const fn expiring(&self) -> Option<bool> {
-        self.position.expiring
+    /// Returns [`Position::omits_leased`] as it is stored.
+    pub(super) const fn omits_leased(&self) -> Option<bool> {
+        self.position.omits_leased
     }
 
     /// Returns the newest revision of the target that this mirror has written or read.

@@ -28,6 +28,7 @@ pub struct RestorePlan<'a> {
     pub(super) changes: Vec<Change<'a>>,
     spared: Vec<String>,
     left_out: Vec<&'a str>,
+    made_to_expire: Vec<&'a str>,
     users: Vec<String>,
 }
 
@@ -59,6 +60,7 @@ impl<'a> RestorePlan<'a> {
             changes: Vec::new(),
             spared: Vec::new(),
             left_out: Vec::new(),
+            made_to_expire: Vec::new(),
             users: Vec::new(),
         };
         for directory in plan.scope.directories.clone() {
@@ -106,13 +108,15 @@ impl<'a> RestorePlan<'a> {
         if let Some(found) = found.as_ref().filter(|found| found.is_leased()) {
             if Queue::is_claim(&found.key) {
                 self.users.push(format!("a worker holds `{}`", escape(&found.key)));
-            } else if dumped.is_none_or(|pair| !pair.is_leased() || pair.value != found.value) {
+            } else {
                 self.spared.push(found.key.clone());
             }
             return;
         }
-        if let (Some(pair), Some(Lifetime::Impossible(_))) = (dumped, lifetime) {
-            self.left_out.push(&pair.key);
+        match (dumped, lifetime) {
+            (Some(pair), Some(Lifetime::Impossible(_))) => self.left_out.push(&pair.key),
+            (Some(pair), Some(Lifetime::Ttl(_))) if found.is_some() => self.made_to_expire.push(&pair.key),
+            _ => {}
         }
         let key = match (wanted, &found) {
             (Some(pair), Some(found)) if pair.value == found.value && lifetime == Some(Lifetime::Permanent) => None,
@@ -131,7 +135,7 @@ impl<'a> RestorePlan<'a> {
         self.changes.iter().map(|change| (change.action(), change.key.as_str()))
     }
 
-    /// Returns the keys that differ from the dump, but stay as they are because they have a lease now.
+    /// Returns the keys that stay as they are because they have a lease now.
     #[must_use]
     pub fn spared(&self) -> &[String] {
         &self.spared
@@ -142,6 +146,13 @@ impl<'a> RestorePlan<'a> {
     #[must_use]
     pub fn left_out(&self) -> &[&'a str] {
         &self.left_out
+    }
+
+    /// Returns the permanent keys that the restore replaces with expiring ones. A restore of the [saved](RestorePlan::save)
+    /// keys spares these too, unless you delete them first.
+    #[must_use]
+    pub fn made_to_expire(&self) -> &[&'a str] {
+        &self.made_to_expire
     }
 
     /// Returns whether the restore deletes the keys that the dump lacks. See [`Restore::directory`].
@@ -172,8 +183,9 @@ impl<'a> RestorePlan<'a> {
     /// # Errors
     /// Returns an error if the writer fails.
     pub fn save(&self, to: impl Write) -> io::Result<()> {
-        let domain = self.restore.kv.info().domain;
-        let mut dump = DumpWriter::begin(to, self.revision, Some(&domain), Some(&self.scope.directories))?;
+        let info = self.restore.kv.info();
+        let directories = info.directories.and(Some(self.scope.directories.as_slice()));
+        let mut dump = DumpWriter::begin(to, self.revision, Some(&info.domain), directories)?;
         self.present.iter().try_for_each(|pair| dump.write(pair.clone()))?;
         dump.finish()?.flush()
     }

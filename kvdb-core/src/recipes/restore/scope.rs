@@ -50,10 +50,13 @@ impl Scope {
                 if let Some(name) = named.iter().find(|name| !is_recorded(name)) {
                     return Err(Error::invalid(format!("the snapshot has only the keys below {list}")).with_key(name));
                 }
-                // Trimming can move a directory's folder key out of that directory.
-                let is_stray = |pair: &&KvPair| !is_recorded(&pair.key) && !is_recorded(&format!("{}/", pair.key));
-                if let Some(pair) = restore.dump.pairs.iter().find(is_stray) {
-                    let message = format!("the snapshot has this key, although it was taken of {list}; use another");
+                if let Some(pair) = restore.dump.pairs.iter().find(|pair| !is_recorded(&pair.key)) {
+                    let message = if is_recorded(&format!("{}/", pair.key)) {
+                        "`trim_slashes=true` moves this key out of its directory; open the store without that option"
+                            .to_owned()
+                    } else {
+                        format!("the snapshot has this key, although it was taken of {list}; use another")
+                    };
                     return Err(Error::invalid(message).with_key(&pair.key));
                 }
                 Self { directories: if named.is_empty() { recorded } else { named }, is_complete: true }

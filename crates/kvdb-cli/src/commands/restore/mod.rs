@@ -93,8 +93,8 @@ impl Run for Restore {
                 return Ok(());
             }
             is_confirmed = true;
-            copies.begin()?;
             if let Some(damaged) = damaged {
+                copies.begin_replacing()?;
                 note(&format!("set the damaged store aside as {}", damaged.set_aside().await?));
             }
             context.missing_file = MissingFile::Create;
@@ -144,6 +144,7 @@ impl Restore {
             "a lease or a TTL that cannot be restored, and will be left out without --make-permanent",
             plan.left_out(),
         );
+        note_keys("no TTL now and will get one, so `kvdb del` must come before an undo", plan.made_to_expire());
         match plan.check_idle() {
             Err(error) if self.dry_run => note(&advise(error).message().unwrap_or_default()),
             idle => idle.map_err(advise)?,
@@ -191,7 +192,7 @@ impl Restore {
 async fn find_damage(context: &Context, copies: &SafetyCopies) -> Result<Option<DamagedStore>, Failure> {
     let uri = context.uri();
     let damaged = if context.is_missing_file() { None } else { DamagedStore::find(uri, context.options(uri)?).await? };
-    if damaged.is_none() && !copies.has_begun() {
+    if damaged.is_none() && !copies.has_replaced() {
         let message = "the store reports no damage, so nothing was changed; leave out --replace-store";
         return Err(Failure::Refused { kind: "NotDamaged", message: message.to_owned() });
     }

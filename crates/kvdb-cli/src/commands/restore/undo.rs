@@ -1,10 +1,10 @@
 //! Saves the keys that a restore replaces, and builds the command that brings them back.
 //!
 //! An interrupted restore has already replaced some keys, so only its own copy can undo it. A hidden *marker* next to the
-//! copies therefore names the first one until the same restore has completed.
+//! copies therefore names the first one until the same restore has completed, or has been undone.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
-use std::io::{self, BufWriter};
+use std::io::BufWriter;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
@@ -16,11 +16,14 @@ use crate::failure::Failure;
 use crate::files::{Staging, cannot_write, shown};
 use crate::store::{Context, parse};
 
+const MARKER: &str = ".kvdb-restore-";
 const BUFFER_BYTES: usize = 64 << 10;
 
 pub(super) struct SafetyCopies {
     directory: PathBuf,
     marker: PathBuf,
+    /// The file that is being restored, which may itself be the copy that another marker names.
+    restored: Option<PathBuf>,
     /// The command that restores a copy, without the copy's name.
     command: String,
 }
@@ -39,29 +42,22 @@ impl SafetyCopies {
         words.push("restore".to_owned());
         words.extend(restore.whole_store.then(|| "--whole-store".to_owned()));
         words.extend(restore.live.then(|| "--live".to_owned()));
-        let marker = directory.join(format!(".kvdb-restore-{:016x}", identity.finish()));
-        Ok(Self { directory, marker, command: words.join(" ") })
+        let marker = directory.join(format!("{MARKER}{:016x}", identity.finish()));
+        Ok(Self { directory, marker, restored: restore.file.canonicalize().ok(), command: words.join(" ") })
     }
 
-    /// Returns whether the same restore has been interrupted.
-    pub(super) fn has_begun(&self) -> bool {
-        self.marker.exists()
+    /// The marker of a restore that has replaced a damaged store.
+    fn replacement_marker(&self) -> PathBuf {
+        self.marker.with_extension("replaced")
     }
 
-    /// Creates the marker, without a copy's name.
-    pub(super) fn begin(&self) -> Result<(), Failure> {
-        if self.has_begun() { Ok(()) } else { self.mark(Path::new("")) }
+    /// Returns whether the same restore was interrupted after it had set a damaged store aside.
+    pub(super) fn has_replaced(&self) -> bool {
+        self.replacement_marker().exists()
     }
 
-    fn mark(&self, copy: &Path) -> Result<(), Failure> {
-        let mut staging = Staging::new(true);
-        staging.file(&self.marker, copy.as_os_str().as_bytes()).map_err(with_advice)?;
-        staging.publish(|_| Ok(()))
-    }
-
-    fn first(&self) -> Option<PathBuf> {
-        let name = std::fs::read(&self.marker).ok()?;
-        Some(PathBuf::from(std::ffi::OsStr::from_bytes(&name))).filter(|path| path.is_file())
+    pub(super) fn begin_replacing(&self) -> Result<(), Failure> {
+        mark(&self.replacement_marker(), Path::new(""))
     }
 
     /// Writes the keys that the plan has read to a new private file, and syncs it. Returns a note for the user.
@@ -73,31 +69,52 @@ impl SafetyCopies {
         plan.save(BufWriter::with_capacity(BUFFER_BYTES, file))
             .map_err(|error| with_advice(cannot_write(&path, error)))?;
         staging.publish(|_| Ok(()))?;
-        let first = match self.first() {
-            Some(first) => first,
-            None => self.mark(&path).map(|()| path.clone())?,
-        };
-        Ok(format!(
-            "saved the present keys in {}; to undo the restore, run: {}",
-            shown(&path),
-            self.command_for(&first)
-        ))
+        let saved = format!("saved the present keys in {}", shown(&path));
+        let undo = self.command_for(&path);
+        Ok(match named_by(&self.marker) {
+            Some(first) => format!(
+                "{saved}; to undo only this run, run: {undo}\nan earlier run was interrupted, and its copy lacks the \
+                 changes since then; to return to that copy, run: {}",
+                self.command_for(&first)
+            ),
+            None => mark(&self.marker, &path).map(|()| format!("{saved}; to undo the restore, run: {undo}"))?,
+        })
     }
 
-    /// Removes the marker. Returns the command that undoes the restore, unless it has changed nothing.
+    /// Removes the markers. Returns the command that undoes the restore, unless it has changed nothing.
     pub(super) fn finish(&self) -> Result<Option<String>, Failure> {
-        let undo = self.first().map(|first| self.command_for(&first));
-        match std::fs::remove_file(&self.marker) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound && self.has_begun() => {
-                Err(cannot_write(&self.marker, error))
-            }
-            _ => Ok(undo),
+        let undo = named_by(&self.marker).map(|first| self.command_for(&first));
+        let markers = [self.marker.clone(), self.replacement_marker()].into_iter().chain(self.undone_markers());
+        for marker in markers.filter(|marker| marker.exists()) {
+            std::fs::remove_file(&marker).map_err(|error| cannot_write(&marker, error))?;
         }
+        Ok(undo)
+    }
+
+    /// Returns the markers of the interrupted restores that this one undoes.
+    fn undone_markers(&self) -> impl Iterator<Item = PathBuf> {
+        let directory = self.restored.as_deref().and_then(Path::parent);
+        let entries = directory.and_then(|directory| directory.read_dir().ok()).into_iter().flatten().flatten();
+        let markers = entries.filter(|entry| entry.file_name().as_bytes().starts_with(MARKER.as_bytes()));
+        let is_undone = |marker: &PathBuf| named_by(marker).and_then(|copy| copy.canonicalize().ok()) == self.restored;
+        markers.map(|entry| entry.path()).filter(is_undone)
     }
 
     fn command_for(&self, copy: &Path) -> String {
         format!("{} {}", self.command, quoted(&copy.to_string_lossy()))
     }
+}
+
+fn mark(marker: &Path, copy: &Path) -> Result<(), Failure> {
+    let mut staging = Staging::new(true);
+    staging.file(marker, copy.as_os_str().as_bytes()).map_err(with_advice)?;
+    staging.publish(|_| Ok(()))
+}
+
+/// Returns the safety copy that a marker names, if both exist.
+fn named_by(marker: &Path) -> Option<PathBuf> {
+    let name = std::fs::read(marker).ok()?;
+    Some(PathBuf::from(std::ffi::OsStr::from_bytes(&name))).filter(|path| path.is_file())
 }
 
 fn with_advice(failure: Failure) -> Failure {
