@@ -188,8 +188,8 @@ async fn close(core: Arc<Core>, leases: Arc<Leases>, is_blocked: oneshot::Sender
 #[deny(clippy::missing_trait_methods)]
 impl Kvdb for Snapshot {
     fn info(&self) -> Info {
-        let directories = self.store().info().directories.and(self.directories().map(<[String]>::to_vec));
-        Info { directories, ..self.core().info() }
+        let directories = self.directories().map(<[String]>::to_vec);
+        Info { directories, hides_keys: self.store().info().hides_keys, ..self.core().info() }
     }
 
     fn capabilities(&self) -> Capabilities {

@@ -13,7 +13,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use super::expiry::read_expiries;
 use crate::types::in_json::{from_base64, to_base64};
 use crate::{
-    Bytes, Error, ErrorKind, KvAction, KvPair, Kvdb, LeaseId, ListOptions, Result, Revision, Target, key_text, text,
+    Bytes, Error, ErrorKind, Info, KvAction, KvPair, Kvdb, LeaseId, ListOptions, Result, Revision, Target, key_text,
+    text,
 };
 
 /// The value of `format` in each dump.
@@ -60,9 +61,11 @@ pub struct Dump {
     pub revision: Revision,
     /// The domain that the keys came from. A dump of version 1 does not record it.
     pub domain: Option<String>,
-    /// The directories whose keys the dump has in full. Each ends with a slash, except for `""`, which is the whole
+    /// The directories that the dump was taken of. Each ends with a slash, except for `""`, which is the whole
     /// domain. A dump of version 1 does not record them.
     pub directories: Option<Vec<String>>,
+    /// Whether the store has hidden some keys of those directories, because their reader lacked a permission.
+    pub is_partial: bool,
     /// The keys and their values.
     pub pairs: Vec<KvPair>,
 }
@@ -157,7 +160,7 @@ impl<W: Write> DumpWriter<W> {
     /// # Errors
     /// Returns an error if the underlying writer fails.
     pub fn new(to: W, revision: Revision) -> io::Result<Self> {
-        Self::begin(to, revision, None, None)
+        Self::begin(to, &Dump { revision, ..Dump::default() })
     }
 
     /// Starts a dump of all keys in `source`, which is a handle or a snapshot. The header also records its domain and its
@@ -166,22 +169,21 @@ impl<W: Write> DumpWriter<W> {
     /// # Errors
     /// Returns an error if the underlying writer fails.
     pub fn of<K: Kvdb + ?Sized>(source: &K, to: W, revision: Revision) -> io::Result<Self> {
-        let info = source.info();
-        Self::begin(to, revision, Some(&info.domain), info.directories.as_deref())
+        let Info { domain, directories, hides_keys: is_partial, .. } = source.info();
+        Self::begin(to, &Dump { revision, domain: Some(domain), directories, is_partial, pairs: Vec::new() })
     }
 
-    pub(crate) fn begin(
-        mut to: W,
-        revision: Revision,
-        domain: Option<&str>,
-        directories: Option<&[String]>,
-    ) -> io::Result<Self> {
-        write!(to, r#"{{"format":"{FORMAT}","version":{VERSION},"revision":{}"#, revision.get())?;
-        if let Some(domain) = domain {
+    /// Writes everything of `header` but its pairs.
+    pub(crate) fn begin(mut to: W, header: &Dump) -> io::Result<Self> {
+        write!(to, r#"{{"format":"{FORMAT}","version":{VERSION},"revision":{}"#, header.revision.get())?;
+        if let Some(domain) = &header.domain {
             write!(to, r#","domain":{}"#, serde_json::to_string(domain)?)?;
         }
-        if let Some(directories) = directories {
+        if let Some(directories) = &header.directories {
             write!(to, r#","directories":{}"#, serde_json::to_string(directories)?)?;
+        }
+        if header.is_partial {
+            to.write_all(br#","partial":true"#)?;
         }
         to.write_all(br#","pairs":["#)?;
         Ok(Self { to, is_empty: true })
@@ -366,7 +368,7 @@ impl<'de> Visitor<'de> for &mut Reader<'_> {
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<(), A::Error> {
         const REQUIRED: usize = 4;
-        const FIELDS: &[&str] = &["format", "version", "revision", "pairs", "domain", "directories"];
+        const FIELDS: &[&str] = &["format", "version", "revision", "pairs", "domain", "directories", "partial"];
         let mut header = Header { format: FORMAT.to_owned(), version: VERSION };
         let mut seen = Vec::new();
         while let Some(name) = map.next_key::<String>()? {
@@ -382,6 +384,7 @@ impl<'de> Visitor<'de> for &mut Reader<'_> {
                 "revision" => self.header.revision = map.next_value()?,
                 "domain" => self.header.domain = map.next_value()?,
                 "directories" => self.header.directories = map.next_value()?,
+                "partial" => self.header.is_partial = map.next_value()?,
                 _ => map.next_value_seed(Pairs(&mut *self))?,
             }
             self.accept::<_, A::Error>(header.check())?;

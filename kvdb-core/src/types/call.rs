@@ -25,9 +25,10 @@ pub struct Info {
     pub(crate) slashes: Slashes,
     pub(crate) compat: Compat,
     pub(crate) turns: Turns,
-    /// The directories whose keys a list of the whole domain returns. It is `None` if those keys form no directories, or if
-    /// the store has hidden keys from a list.
+    /// The directories whose keys a list of the whole domain returns. It is `None` if those keys form no directories.
     pub(crate) directories: Option<Vec<String>>,
+    /// Whether the store has reported that it left keys out of a list.
+    pub(crate) hides_keys: bool,
 }
 
 impl Info {
@@ -46,7 +47,8 @@ impl Info {
             slashes: Slashes::Keep,
             compat: Compat::None,
             turns,
-            directories: (!hides_keys).then(|| vec![String::new()]),
+            directories: Some(vec![String::new()]),
+            hides_keys,
         }
     }
 

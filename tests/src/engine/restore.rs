@@ -268,5 +268,7 @@ async fn hidden_keys(ctx: Ctx) -> Proof {
     for backup in backups {
         ensure_eq!(Restore::new(&kv, backup).run().await?.deleted, 0);
     }
+    let backup = dump_snapshot(&restricted, &["d"], SnapshotOptions::default()).await?;
+    expect_kind(Restore::new(&kv, backup).directory("").run().await, &ErrorKind::InvalidArgument)?;
     Ok(())
 }

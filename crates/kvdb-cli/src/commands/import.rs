@@ -77,7 +77,7 @@ pub(crate) struct Import {
     /// Also follow links that lead out of the directory
     #[arg(long)]
     follow_links: bool,
-    /// Overwrite keys that have other values
+    /// Overwrite keys that have other values, or that would expire too early
     #[arg(long)]
     force: bool,
     /// Print what would be created and overwritten, and write nothing
@@ -99,11 +99,18 @@ impl Run for Import {
                 let skipped = plan.skipped;
                 if self.dry_run {
                     let mut dry_run = DryRun::new(out);
-                    compare(kv, selected(&mut plan.items, &plan.good), &plan.extent, |item, compared| {
-                        let Compared::Differs(change) = compared else { return Ok(()) };
-                        dry_run.change_with(change, &item.key, &[("bytes", item.bytes)])
+                    let mut equal = EqualLeased::new();
+                    compare(kv, selected(&mut plan.items, &plan.good), &plan.extent, |item, compared| match compared {
+                        Compared::Differs(change) => dry_run.change_with(change, &item.key, &[("bytes", item.bytes)]),
+                        Compared::Equals(pair) => {
+                            equal.add(|| item.clone(), pair, item.expiry);
+                            Ok(())
+                        }
                     })
                     .await?;
+                    for item in equal.expiring_early(kv, self.force, self.leased.choice()).await? {
+                        dry_run.change_with(Change::Overwrite, &item.key, &[("bytes", item.bytes)])?;
+                    }
                     return dry_run.finish_with(&[
                         ("would_import", plan.extent.keys),
                         ("bytes", plan.extent.bytes),
@@ -182,7 +189,8 @@ impl Import {
         remark_if_ignored(self.document.is_some() && format != Some(Format::Yaml), "--document", "YAML");
         remark_if_ignored(self.keep_empty.is_some() && !is_nested, "--keep-empty", "JSON, YAML and TOML settings");
         remark_if_ignored(self.leased.choice() == LeasedKeys::Skip && !is_dump, "--skip-leased", "dumps");
-        remark_if_ignored(self.leased.choice() == LeasedKeys::MakePermanent && !is_dump, "--make-permanent", "dumps");
+        let is_idle = self.leased.choice() == LeasedKeys::MakePermanent && !is_dump && !self.force;
+        remark_if_ignored(is_idle, "--make-permanent", "dumps");
         remark_if_ignored(self.max_size.is_some() && format.is_none(), "--max-size", "a single file");
         remark_if_ignored(self.all && format.is_some(), "--all", "a directory");
         remark_if_ignored(self.follow_links && format.is_some(), "--follow-links", "a directory");
@@ -266,10 +274,10 @@ impl Plan {
         /// How many keys the error names.
         const EXAMPLES: usize = 3;
         let (mut changed, mut overwritten, mut examples) = (Vec::new(), 0, Vec::new());
-        let mut equal = EqualLeased::default();
+        let mut equal = EqualLeased::new();
         compare(kv, selected(&mut self.items, &self.good), &self.extent, |Item { key, expiry, .. }, compared| {
             if let Compared::Equals(pair) = compared {
-                equal.add(changed.len(), pair, *expiry);
+                equal.add(|| changed.len(), pair, *expiry);
             }
             changed.push(matches!(compared, Compared::Differs(_)));
             if matches!(compared, Compared::Differs(Change::Overwrite)) {

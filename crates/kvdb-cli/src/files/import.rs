@@ -19,7 +19,7 @@ const BATCH_KEYS: usize = 1_000;
 const BATCH_BYTES: usize = 8 << 20;
 
 /// A key to write.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Item {
     pub(crate) key: String,
     pub(crate) bytes: u64,

@@ -106,19 +106,23 @@ impl Leased {
 }
 
 /// The leased keys of the store that already have the value of an import.
-#[derive(Debug, Default)]
-pub(crate) struct EqualLeased {
+#[derive(Debug)]
+pub(crate) struct EqualLeased<Place> {
     pairs: Vec<KvPair>,
     /// For each pair, its place in the import and the expiry that it has there.
-    places: Vec<usize>,
+    places: Vec<Place>,
     expiries: Vec<Expiry>,
 }
 
-impl EqualLeased {
-    pub(crate) fn add(&mut self, place: usize, pair: &KvPair, expiry: Expiry) {
+impl<Place> EqualLeased<Place> {
+    pub(crate) const fn new() -> Self {
+        Self { pairs: Vec::new(), places: Vec::new(), expiries: Vec::new() }
+    }
+
+    pub(crate) fn add(&mut self, place: impl FnOnce() -> Place, pair: &KvPair, expiry: Expiry) {
         if pair.is_leased() {
             self.pairs.push(pair.clone());
-            self.places.push(place);
+            self.places.push(place());
             self.expiries.push(expiry);
         }
     }
@@ -130,7 +134,7 @@ impl EqualLeased {
         kv: &Handle,
         force: bool,
         leased: LeasedKeys,
-    ) -> Result<Vec<usize>, Failure> {
+    ) -> Result<Vec<Place>, Failure> {
         /// How much of a TTL an earlier import of the same file can have rounded off.
         const ROUNDING: Duration = Duration::from_secs(2);
         read_expiries(kv, &mut self.pairs).await?;

@@ -101,6 +101,7 @@ fn a_forced_import_renews_an_equal_key_that_would_expire_too_early() {
     notes(&kvdb, TWO, &["put", "b/c", "2", "--ttl", "10m"]);
     assert!(notes(&kvdb, TWO, &["import", "dump"]).contains("`b/c`"));
     let imported = |store, flags: &[&str]| on(&kvdb, store, &[&["import", "dump", "--force"], flags].concat()).out;
+    assert!(imported(TWO, &["--dry-run"]).contains("overwrite\tb/c"));
     assert!(imported(TWO, &[]).starts_with("imported 1 key,"));
     for store in [ONE, TWO] {
         assert!(imported(store, &[]).starts_with("imported 0 keys"));

@@ -145,6 +145,11 @@ impl Position {
         (position.form == FORM && position.source == source).then_some(position)
     }
 
+    /// Returns whether the leased keys are known to have been copied too. A position without `own` doesn't tell.
+    pub(super) fn has_every_key(&self) -> bool {
+        self.own.is_some() && self.omits_leased != Some(true)
+    }
+
     pub(super) fn is_from_older_release(&self) -> bool {
         self.selection.is_none() || self.trim_slashes.is_none()
     }

@@ -214,8 +214,7 @@ impl Run {
         let expected = Expectation {
             is_exact: position.is_none() || self.pending_comparison == Some(MirrorReason::Asked),
             copied: complete.filter(|it| it.trim_slashes == Some(facts.target_trims)).map(|it| it.revision),
-            has_every_key: omits_leased
-                .map_or(self.leased.policy == Policy::Copy && !self.settings.compare, |omits| !omits),
+            has_every_key: complete.is_some_and(Position::has_every_key),
             missing_copy: match copies {
                 _ if self.is_source_confirmed => MissingCopy::Deleted,
                 Copies::Intact => MissingCopy::Restored,

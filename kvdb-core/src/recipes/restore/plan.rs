@@ -8,7 +8,7 @@ use super::scope::{Scope, below};
 use super::{Restore, Restored, write};
 use crate::key_text::{escape, order};
 use crate::recipes::sorted::Sorted;
-use crate::recipes::{DumpWriter, Lifetime, LockInspector, MirrorAction, Queue};
+use crate::recipes::{Dump, DumpWriter, Lifetime, LockInspector, MirrorAction, Queue};
 use crate::{Error, ErrorKind, KvPair, Kvdb as _, Result, Revision};
 
 /// How many holders or keys an error names.
@@ -183,9 +183,10 @@ impl<'a> RestorePlan<'a> {
     /// # Errors
     /// Returns an error if the writer fails.
     pub fn save(&self, to: impl Write) -> io::Result<()> {
-        let info = self.restore.kv.info();
-        let directories = info.directories.and(Some(self.scope.directories.as_slice()));
-        let mut dump = DumpWriter::begin(to, self.revision, Some(&info.domain), directories)?;
+        let domain = Some(self.restore.kv.info().domain);
+        let directories = Some(self.scope.directories.clone());
+        let mut dump =
+            DumpWriter::begin(to, &Dump { revision: self.revision, domain, directories, ..Dump::default() })?;
         self.present.iter().try_for_each(|pair| dump.write(pair.clone()))?;
         dump.finish()?.flush()
     }

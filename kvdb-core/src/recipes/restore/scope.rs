@@ -59,7 +59,8 @@ impl Scope {
                     };
                     return Err(Error::invalid(message).with_key(&pair.key));
                 }
-                Self { directories: if named.is_empty() { recorded } else { named }, is_complete: true }
+                let is_complete = !restore.dump.is_partial || !named.is_empty();
+                Self { directories: if named.is_empty() { recorded } else { named }, is_complete }
             }
         };
         scope.check_pairs(restore)?;

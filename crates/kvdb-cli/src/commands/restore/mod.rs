@@ -95,7 +95,11 @@ impl Run for Restore {
             is_confirmed = true;
             if let Some(damaged) = damaged {
                 copies.begin_replacing()?;
-                note(&format!("set the damaged store aside as {}", damaged.set_aside().await?));
+                let remains = damaged.set_aside().await;
+                if remains.as_ref().is_err_and(|error| *error == ErrorKind::Modified) {
+                    copies.cancel_replacing()?;
+                }
+                note(&format!("set the damaged store aside as {}", remains?));
             }
             context.missing_file = MissingFile::Create;
         }
@@ -136,7 +140,7 @@ impl Restore {
     fn check(&self, plan: &RestorePlan<'_>) -> Result<(), Failure> {
         if !plan.deletes_other_keys() {
             note(
-                "the snapshot does not say what it covers, so other keys stay; --whole-domain or --prefix deletes them",
+                "the snapshot is not known to be complete, so other keys stay; --whole-domain or --prefix deletes them",
             );
         }
         note_keys("a lease or a TTL now, and will not be changed", plan.spared());

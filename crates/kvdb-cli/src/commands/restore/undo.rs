@@ -3,7 +3,7 @@
 //! An interrupted restore has already replaced some keys, so only its own copy can undo it. A hidden *marker* next to the
 //! copies therefore names the first one until the same restore has completed, or has been undone.
 
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::io::BufWriter;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
@@ -16,13 +16,14 @@ use crate::failure::Failure;
 use crate::files::{Staging, cannot_write, shown};
 use crate::store::{Context, parse};
 
-const MARKER: &str = ".kvdb-restore-";
 const BUFFER_BYTES: usize = 64 << 10;
 
 pub(super) struct SafetyCopies {
     directory: PathBuf,
     marker: PathBuf,
-    /// The file that is being restored, which may itself be the copy that another marker names.
+    /// How the names of all markers for this store and domain begin.
+    marker_start: String,
+    /// The file, if all of it is being restored. It may itself be the copy that another marker names.
     restored: Option<PathBuf>,
     /// The command that restores a copy, without the copy's name.
     command: String,
@@ -32,8 +33,9 @@ impl SafetyCopies {
     pub(super) fn new(restore: &Restore, context: &Context, dump: &Dump) -> Result<Self, Failure> {
         let directory = std::path::absolute(&restore.save_in).map_err(|error| cannot_write(&restore.save_in, error))?;
         let store = parse(context.uri())?.without_secrets().with_absolute_paths().reveal();
-        let mut identity = DefaultHasher::new();
-        (&store, &context.domain, &restore.prefix, &dump.domain, dump.revision, dump.pairs.len()).hash(&mut identity);
+        let hasher = BuildHasherDefault::<DefaultHasher>::default();
+        let marker_start = format!(".kvdb-restore-{:016x}-", hasher.hash_one((&store, &context.domain)));
+        let identity = hasher.hash_one((&restore.prefix, &dump.domain, dump.revision, dump.pairs.len()));
         // KVDB_URL may have a password, which the command must neither show nor lose.
         let is_from_environment = context.store.is_some() && !context.store_is_argument;
         let mut words = vec!["kvdb".to_owned()];
@@ -42,8 +44,9 @@ impl SafetyCopies {
         words.push("restore".to_owned());
         words.extend(restore.whole_store.then(|| "--whole-store".to_owned()));
         words.extend(restore.live.then(|| "--live".to_owned()));
-        let marker = directory.join(format!("{MARKER}{:016x}", identity.finish()));
-        Ok(Self { directory, marker, restored: restore.file.canonicalize().ok(), command: words.join(" ") })
+        let marker = directory.join(format!("{marker_start}{identity:016x}"));
+        let restored = restore.file.canonicalize().ok().filter(|_| restore.prefix.is_empty());
+        Ok(Self { directory, marker, marker_start, restored, command: words.join(" ") })
     }
 
     /// The marker of a restore that has replaced a damaged store.
@@ -58,6 +61,10 @@ impl SafetyCopies {
 
     pub(super) fn begin_replacing(&self) -> Result<(), Failure> {
         mark(&self.replacement_marker(), Path::new(""))
+    }
+
+    pub(super) fn cancel_replacing(&self) -> Result<(), Failure> {
+        remove(&self.replacement_marker())
     }
 
     /// Writes the keys that the plan has read to a new private file, and syncs it. Returns a note for the user.
@@ -86,7 +93,7 @@ impl SafetyCopies {
         let undo = named_by(&self.marker).map(|first| self.command_for(&first));
         let markers = [self.marker.clone(), self.replacement_marker()].into_iter().chain(self.undone_markers());
         for marker in markers.filter(|marker| marker.exists()) {
-            std::fs::remove_file(&marker).map_err(|error| cannot_write(&marker, error))?;
+            remove(&marker)?;
         }
         Ok(undo)
     }
@@ -95,7 +102,7 @@ impl SafetyCopies {
     fn undone_markers(&self) -> impl Iterator<Item = PathBuf> {
         let directory = self.restored.as_deref().and_then(Path::parent);
         let entries = directory.and_then(|directory| directory.read_dir().ok()).into_iter().flatten().flatten();
-        let markers = entries.filter(|entry| entry.file_name().as_bytes().starts_with(MARKER.as_bytes()));
+        let markers = entries.filter(|entry| entry.file_name().as_bytes().starts_with(self.marker_start.as_bytes()));
         let is_undone = |marker: &PathBuf| named_by(marker).and_then(|copy| copy.canonicalize().ok()) == self.restored;
         markers.map(|entry| entry.path()).filter(is_undone)
     }
@@ -109,6 +116,10 @@ fn mark(marker: &Path, copy: &Path) -> Result<(), Failure> {
     let mut staging = Staging::new(true);
     staging.file(marker, copy.as_os_str().as_bytes()).map_err(with_advice)?;
     staging.publish(|_| Ok(()))
+}
+
+fn remove(marker: &Path) -> Result<(), Failure> {
+    std::fs::remove_file(marker).map_err(|error| cannot_write(marker, error))
 }
 
 /// Returns the safety copy that a marker names, if both exist.
