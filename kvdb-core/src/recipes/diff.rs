@@ -32,6 +32,7 @@ pub struct Diff<'a> {
     /// If only one store trims the prefix, lists the untrimmed directory in the other store. That directory must be empty.
     untrimmed: Option<Sorted<'a>>,
     compared: u64,
+    on_progress: Box<dyn Fn(u64) + Send + Sync>,
 }
 
 /// A key that differs between the stores.
@@ -76,7 +77,14 @@ impl<'a> Diff<'a> {
             right: Sorted::new(right, &directory, None, None)?,
             untrimmed: exact.map(|kv| Sorted::new(kv, prefix, None, None)).transpose()?,
             compared: 0,
+            on_progress: Box::new(drop),
         })
+    }
+
+    /// Sets a callback that receives the number of keys that were just compared. It must not block.
+    #[must_use]
+    pub fn on_progress(self, callback: impl Fn(u64) + Send + Sync + 'static) -> Self {
+        Self { on_progress: Box::new(callback), ..self }
     }
 
     /// Returns the next difference, or `None` once all keys have been compared.
@@ -100,6 +108,7 @@ impl<'a> Diff<'a> {
         }
         while let Some(side) = next(&mut self.left, &mut self.right).await? {
             self.compared += 1;
+            (self.on_progress)(1);
             match side {
                 Side::Left(pair) => return Ok(Some(Difference::OnlyLeft(pair))),
                 Side::Right(pair) => return Ok(Some(Difference::OnlyRight(pair))),

@@ -269,6 +269,11 @@ async fn hidden_keys(ctx: Ctx) -> Proof {
         ensure_eq!(Restore::new(&kv, backup).run().await?.deleted, 0);
     }
     let backup = dump_snapshot(&restricted, &["d"], SnapshotOptions::default()).await?;
-    expect_kind(Restore::new(&kv, backup).directory("").run().await, &ErrorKind::InvalidArgument)?;
+    for directory in ["", "d"] {
+        expect_kind(Restore::new(&kv, backup.clone()).directory(directory).run().await, &ErrorKind::InvalidArgument)?;
+    }
+    let mut undo = Vec::new();
+    ensure!(Restore::new(&restricted, backup).preview().await?.save(&mut undo).is_ok());
+    ensure!(Dump::parse(&undo)?.is_partial);
     Ok(())
 }

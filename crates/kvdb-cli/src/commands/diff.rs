@@ -1,7 +1,7 @@
 use std::path::Path;
-use std::time::Duration;
 
 use clap::Args;
+use indicatif::ProgressBar;
 use kvdb::StoreUri;
 use kvdb::prelude::*;
 use kvdb::recipes::{Diff as Comparison, Difference, Dump};
@@ -17,8 +17,6 @@ use crate::output::{self, Color, Output};
 use crate::signals::Signals;
 use crate::store::{Context, ForeignData, SCRATCH_STORE};
 use crate::terminal::ticking;
-
-const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Print the differences between two stores or snapshots
 #[derive(Debug, Args)]
@@ -71,8 +69,11 @@ impl Run for Diff {
             let mut is_same = true;
             let mut compared = 0;
             for directory in &directories {
-                let mut comparison = Comparison::new(left, right, directory)?;
-                is_same &= self.diff(&mut comparison, out).await?;
+                let progress = ticking("keys");
+                let counter = progress.clone();
+                let mut comparison =
+                    Comparison::new(left, right, directory)?.on_progress(move |keys| counter.inc(keys));
+                is_same &= self.diff(&mut comparison, &progress, out).await?;
                 compared += comparison.compared();
             }
             let first_hides = foreign_in_first.note_if_hidden(left, &self.prefix).await;
@@ -138,17 +139,18 @@ impl<'a> Operand<'a> {
 
 impl Diff {
     /// Prints the differences. Returns whether there were none.
-    async fn diff(&self, comparison: &mut Comparison<'_>, out: Output) -> Result<bool, Failure> {
-        let progress = ticking("keys");
+    async fn diff(
+        &self,
+        comparison: &mut Comparison<'_>,
+        progress: &ProgressBar,
+        out: Output,
+    ) -> Result<bool, Failure> {
         let mut same = true;
-        loop {
-            let next = tokio::time::timeout(PROGRESS_INTERVAL, comparison.next()).await;
-            progress.set_position(comparison.compared());
-            let Ok(next) = next else { continue };
-            let Some(difference) = next? else { return Ok(same) };
+        while let Some(difference) = comparison.next().await? {
             same = false;
             progress.suspend(|| out.print(|| self.json(&difference), || self.line(&difference, out)))?;
         }
+        Ok(same)
     }
 
     fn line(&self, difference: &Difference, out: Output) -> String {

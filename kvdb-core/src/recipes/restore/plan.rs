@@ -183,10 +183,15 @@ impl<'a> RestorePlan<'a> {
     /// # Errors
     /// Returns an error if the writer fails.
     pub fn save(&self, to: impl Write) -> io::Result<()> {
-        let domain = Some(self.restore.kv.info().domain);
-        let directories = Some(self.scope.directories.clone());
-        let mut dump =
-            DumpWriter::begin(to, &Dump { revision: self.revision, domain, directories, ..Dump::default() })?;
+        let info = self.restore.kv.info();
+        let header = Dump {
+            revision: self.revision,
+            domain: Some(info.domain),
+            directories: Some(self.scope.directories.clone()),
+            is_partial: info.hides_keys,
+            pairs: Vec::new(),
+        };
+        let mut dump = DumpWriter::begin(to, &header)?;
         self.present.iter().try_for_each(|pair| dump.write(pair.clone()))?;
         dump.finish()?.flush()
     }

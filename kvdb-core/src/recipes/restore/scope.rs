@@ -36,13 +36,12 @@ impl Scope {
         let stored =
             |names: &[String]| outermost(names.iter().map(|name| stored_directory(&restore.kv, name)).collect());
         let named = stored(&restore.directories);
+        let is_known_complete = restore.dump.directories.is_some() && !restore.dump.is_partial;
+        if !is_known_complete && !named.is_empty() && restore.dump.pairs.is_empty() {
+            return Err(Error::invalid("the snapshot has no keys, and is not known to be complete; use another"));
+        }
         let scope = match restore.dump.directories.as_deref().map(stored) {
             None if named.is_empty() => Self { directories: vec![String::new()], is_complete: false },
-            None if restore.dump.pairs.is_empty() => {
-                return Err(Error::invalid(
-                    "the snapshot has no keys, and does not say whether it is complete; use another",
-                ));
-            }
             None => Self { directories: named, is_complete: true },
             Some(recorded) => {
                 let is_recorded = |name: &str| recorded.iter().any(|directory| name.starts_with(directory));
@@ -59,7 +58,7 @@ impl Scope {
                     };
                     return Err(Error::invalid(message).with_key(&pair.key));
                 }
-                let is_complete = !restore.dump.is_partial || !named.is_empty();
+                let is_complete = is_known_complete || !named.is_empty();
                 Self { directories: if named.is_empty() { recorded } else { named }, is_complete }
             }
         };

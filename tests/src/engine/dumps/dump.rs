@@ -19,7 +19,7 @@ fn read(dump: &[u8]) -> Proof<Value> {
 pub(super) async fn format(ctx: Ctx) -> Proof {
     let kv = ctx.open().await?;
     let empty = read(&kv.serialize().await?)?;
-    ensure_eq!((&empty["format"], &empty["version"]), (&Value::from("kvdb-dump"), &Value::from(1)));
+    ensure_eq!((&empty["format"], &empty["version"]), (&Value::from("kvdb-dump"), &Value::from(2)));
     ensure_eq!(empty["pairs"], Value::Array(Vec::new()), "an empty domain");
     kv.put("b/text", "hello").await?;
     kv.put("a", "").await?;
@@ -90,7 +90,12 @@ pub(super) async fn round_trip(ctx: Ctx) -> Proof {
     ensure_eq!(kv.list("").await?.len(), pairs.len());
     let spaced = format!("\n {} \n", serde_json::to_string_pretty(&read(&dump)?).map_err(Failure::new)?);
     ensure_eq!(kv.deserialize(spaced.as_bytes())?, pairs);
-    let second = kv.deserialize(&kv.serialize().await?)?;
+    let mut second = kv.deserialize(&kv.serialize().await?)?;
+    // A store reports the time that is left, so the time of expiry varies.
+    for (again, pair) in second.iter_mut().zip(&pairs) {
+        ensure_eq!(again.expires_at.is_some(), pair.expires_at.is_some());
+        again.expires_at = pair.expires_at;
+    }
     ensure_eq!(whenever_read(second), whenever_read(pairs.clone()), "a second dump of the same state");
     // A snapshot is dumped as of its revision.
     if ctx.has(Capabilities::ATOMIC_LIST) {
@@ -130,12 +135,12 @@ pub(super) async fn damaged(ctx: Ctx) -> Proof {
     };
     // A newer format is refused as such, whatever else the dump has.
     let newer = changed(&|json| {
-        json["version"] = 2.into();
+        json["version"] = 3.into();
         json["pairs"] = "in another shape".into();
         json["more"] = true.into();
     });
     let error = expect_kind(newer, broken)?;
-    ensure!(error.to_string().contains('2') && error.to_string().contains("newer"), "it does not say why: {error}");
+    ensure!(error.to_string().contains('3') && error.to_string().contains("newer"), "it does not say why: {error}");
     for (what, bad) in [
         ("another format", changed(&|json| json["format"] = "dump-of-another".into())),
         ("no format", changed(&|json| json["format"] = Value::Null)),
