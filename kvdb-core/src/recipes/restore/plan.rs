@@ -24,6 +24,8 @@ pub struct RestorePlan<'a> {
     /// The store's permanent keys within the scope, and the revision at which the first of them was read.
     present: Vec<KvPair>,
     revision: Revision,
+    /// Whether the store had hidden keys from the handle when those keys were read.
+    is_partial: bool,
     /// The puts and then the deletions, each in key order.
     pub(super) changes: Vec<Change<'a>>,
     spared: Vec<String>,
@@ -57,6 +59,7 @@ impl<'a> RestorePlan<'a> {
             scope: Scope::of(restore)?,
             present: Vec::new(),
             revision: Revision::ZERO,
+            is_partial: false,
             changes: Vec::new(),
             spared: Vec::new(),
             left_out: Vec::new(),
@@ -66,6 +69,7 @@ impl<'a> RestorePlan<'a> {
         for directory in plan.scope.directories.clone() {
             plan.compare_directory(&directory).await?;
         }
+        plan.is_partial = restore.kv.info().hides_keys;
         plan.changes.sort_by_key(|change| change.wanted.is_none());
         Ok(plan)
     }
@@ -178,17 +182,16 @@ impl<'a> RestorePlan<'a> {
     }
 
     /// Writes the permanent keys that the store had when the plan was made, as a dump. Restoring that dump undoes this
-    /// restore. Use a buffered writer.
+    /// restore, except that a [partial](Dump::is_partial) one leaves the created keys. Use a buffered writer.
     ///
     /// # Errors
     /// Returns an error if the writer fails.
     pub fn save(&self, to: impl Write) -> io::Result<()> {
-        let info = self.restore.kv.info();
         let header = Dump {
             revision: self.revision,
-            domain: Some(info.domain),
+            domain: Some(self.restore.kv.info().domain),
             directories: Some(self.scope.directories.clone()),
-            is_partial: info.hides_keys,
+            is_partial: self.is_partial,
             pairs: Vec::new(),
         };
         let mut dump = DumpWriter::begin(to, &header)?;
