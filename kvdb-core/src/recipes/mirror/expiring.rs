@@ -22,7 +22,7 @@ const KEYS_PER_READ: usize = 256;
 const CURE: &str = "leave such keys out with `skip_leased()`, or copy them as permanent keys with `make_permanent()`";
 
 impl Run {
-    /// Copies the keys that had a lease at `position`, if the run has put them aside.
+    /// Copies the keys that had a lease at `position`, if the run has deferred them.
     pub(super) async fn copy_leased(&mut self, target: &mut Target, position: &Position) -> Result<(), Stop> {
         if self.leased.policy != Policy::Expire {
             return Ok(());

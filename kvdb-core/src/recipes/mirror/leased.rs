@@ -15,7 +15,7 @@ pub(super) enum Policy {
     Copy,
     /// As if the source did not have them.
     Skip,
-    /// They are put aside, and copied with a TTL at the end of the run.
+    /// The run defers them, and copies them with a TTL at its end.
     Expire,
 }
 
@@ -34,7 +34,7 @@ pub(super) struct Leased {
     pub(super) policy: Policy,
     /// The leased keys that this run has read and that still exist, excluding queue claims.
     keys: HashSet<String>,
-    /// With [`Policy::Expire`], the pairs that this pass has put aside.
+    /// With [`Policy::Expire`], the pairs that this pass has deferred.
     aside: BTreeMap<String, KvPair>,
     /// Whether the source has no other leased keys up to the position.
     pub(super) has_all: bool,
@@ -53,7 +53,7 @@ impl Leased {
         self.keys.len() as u64
     }
 
-    /// Forgets the pairs that were put aside.
+    /// Forgets the deferred pairs.
     pub(super) fn begin(&mut self, has_all: bool) {
         self.aside.clear();
         self.has_all = has_all;

@@ -148,7 +148,7 @@ impl Ownership {
 }
 
 /// Returns whether one of these keys of the target may be the copy of a key that the source has now. The keys that are
-/// leased in the source don't count if the mirror skips them, or writes them anew in every run.
+/// leased in the source don't count if the mirror skips them, or rewrites them in every run.
 async fn is_any_mirrored(route: &Route, keys: Vec<String>, ignores_leased: bool) -> Result<bool> {
     // A trimmed name does not reveal the name of its source.
     if keys.is_empty() || route.target_trims() {
