@@ -284,11 +284,14 @@ fn restore_after_bulk_changes(store: &str, keys: usize) {
     // A write of the last process can still arrive, and then counts as another process's.
     let restored = app.run(&format!("{restore} --live"));
     assert!(restored.code == 0 && app.ok("ls") == good, "{restored:?}");
-    let first = app.files("before-restore").into_iter().filter(|path| path.extension().is_some_and(|it| it == "json"));
-    let first = first.min().unwrap().to_string_lossy().into_owned();
-    // There is nothing to undo if one of the earlier runs has got to its end.
-    assert!(restored.json().get("undo").unwrap().as_str().is_none_or(|undo| undo.ends_with(&first)), "{restored:?}");
-    app.ok(&format!("restore {first} --yes"));
+    if restored.json().get("undo").unwrap().is_string() {
+        // The command need not name the oldest copy, whose process may have been killed before its first write.
+        app.undo(&restored);
+    } else {
+        // One of the earlier runs has got to its end.
+        let first = app.files("before-restore").into_iter().min().unwrap();
+        app.ok(&format!("restore {} --yes", first.display()));
+    }
     assert!(app.ok("ls") == bad);
 
     // Undoing an interrupted restore ends it, so the next one starts with a new safety copy.
