@@ -16,7 +16,7 @@ use crate::client::reply;
 use crate::error::{contention, explain, lease_gone, mismatched, unanswered};
 use crate::layout::{Layout, RESERVED};
 use crate::lease::Hold;
-use crate::parents::{self, Removal};
+use crate::parents::{self, Parents, Removal};
 use crate::path;
 use crate::plan::{self, Act, LeaseOwner, Plan, Role, Step, View};
 use crate::view::Fresh;
@@ -123,12 +123,26 @@ impl Shared {
         batch: &Batch,
         lease_owner: Option<&LeaseOwner>,
     ) -> Result<Outcome> {
+        let mut parents = Parents::default();
+        let outcome = self.write_in_rounds(client, batch, lease_owner, &mut parents).await?;
+        if matches!(outcome, Outcome::Conflict) {
+            parents.abandon(client, &self.sessions.settings).await;
+        }
+        Ok(outcome)
+    }
+
+    async fn write_in_rounds(
+        &self,
+        client: &Client,
+        batch: &Batch,
+        lease_owner: Option<&LeaseOwner>,
+        parents: &mut Parents,
+    ) -> Result<Outcome> {
         let mut fresh = if batch.ops.is_empty() { Fresh::Strict } else { Fresh::MayLag };
         let mut known = plan::is_blind(self.layout(), batch).then(|| (View::default(), 0));
         let (mut no_probes, mut denied) = (false, BTreeSet::new());
         let mut writer = client.writer().await?;
         let mut anchors = Anchors::new(client);
-        let mut removal = Removal::WhenEmpty;
         for _ in 0..ROUNDS {
             let (mut view, shown) = match known.take() {
                 Some(known) => known,
@@ -169,7 +183,7 @@ impl Shared {
                 continue;
             }
             if view.generations.values().any(Option::is_none) {
-                denied.extend(self.create_parents(client, &steps, &mut removal).await?);
+                denied.extend(self.create_parents(client, &steps, parents).await?);
                 if view.denied != denied {
                     continue;
                 }
@@ -210,7 +224,7 @@ impl Shared {
                     known = Some((view, shown));
                 }
                 Verdict::MissingParent => {
-                    denied.extend(self.create_parents(client, &steps, &mut removal).await?);
+                    denied.extend(self.create_parents(client, &steps, parents).await?);
                     known = Some((view, shown));
                 }
             }
@@ -219,14 +233,12 @@ impl Shared {
     }
 
     /// Creates the parent nodes and generation nodes that these steps need. Returns the denied generation nodes.
-    async fn create_parents(&self, client: &Client, steps: &[Step], removal: &mut Removal) -> Result<Vec<String>> {
+    async fn create_parents(&self, client: &Client, steps: &[Step], parents: &mut Parents) -> Result<Vec<String>> {
         let creates = steps.iter().filter(|step| matches!(step.act, Act::Create { .. }));
         let value_nodes: Vec<&str> = creates.map(|step| step.path.as_str()).collect();
         let generations = steps.iter().filter(|step| step.role == Role::Generation);
         let own: Vec<&str> = generations.map(|step| step.path.as_str()).collect();
-        // If the same commit gets here again, the servers have probably removed the parents that it created before.
-        let removal = std::mem::replace(removal, Removal::AfterUse);
-        parents::create(client, &value_nodes, &own, removal, &self.sessions.settings).await
+        parents.create(client, &value_nodes, &own, &self.sessions.settings).await
     }
 
     fn multi<'a>(&self, client: &'a Client, steps: &[Step]) -> Result<(MultiWriter<'a>, usize)> {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use futures_util::future::{BoxFuture, FutureExt as _, TryFutureExt as _, err};
+use futures_util::future::{BoxFuture, FutureExt as _, TryFutureExt as _, err, join_all};
 use kvdb_core::{Error, ErrorKind, Result};
 use kvdb_net::Call;
 use zookeeper::{Acls, Client, CreateMode, CreateOptions, Error as Cause, MultiWriteError};
@@ -19,6 +19,53 @@ pub(crate) enum Removal {
     WhenEmpty,
     /// Only after it has had a child, so that it cannot be removed before the write arrives.
     AfterUse,
+}
+
+/// The parent nodes that one commit has created.
+#[derive(Default)]
+pub(crate) struct Parents {
+    has_created: bool,
+    /// The containers that the servers keep until they have had a child.
+    awaiting_use: BTreeSet<String>,
+}
+
+impl Parents {
+    /// Like [`create`]. If a commit needs its parents a second time, the servers have probably removed them, so they now
+    /// stay until they are used.
+    pub(crate) async fn create(
+        &mut self,
+        client: &Client,
+        value_nodes: &[&str],
+        generations: &[&str],
+        settings: &Settings,
+    ) -> Result<Vec<String>> {
+        let removal = if self.has_created { Removal::AfterUse } else { Removal::WhenEmpty };
+        self.has_created = true;
+        if removal == Removal::AfterUse {
+            let directories = value_nodes.iter().map(|node| path::parent(node));
+            let containers = directories.filter(|path| *path != "/" && !settings.layout.is_plain(path));
+            self.awaiting_use.extend(containers.map(str::to_owned));
+        }
+        create(client, value_nodes, generations, removal, settings).await
+    }
+
+    /// Lets the servers remove the containers of a refused write, by adding and deleting a child in each. A failure leaves
+    /// only an empty container, so it is not reported.
+    pub(crate) async fn abandon(self, client: &Client, settings: &Settings) {
+        if self.awaiting_use.is_empty() {
+            return;
+        }
+        let acl = settings.acl();
+        let options = CreateMode::Persistent.with_acls(Acls::new(&acl));
+        let uses = self.awaiting_use.iter().map(async |directory| {
+            let child = format!("{directory}/{RESERVED}==");
+            let mut writer = client.new_multi_writer();
+            writer.add_create(&child, b"", &options)?;
+            writer.add_delete(&child, None)?;
+            writer.commit().await.map_err(Cause::from)
+        });
+        join_all(uses).await;
+    }
 }
 
 /// Creates the parents of `value_nodes`. Except in the plain layout they are containers, which the servers remove once they

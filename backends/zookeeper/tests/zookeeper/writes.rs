@@ -100,16 +100,29 @@ async fn a_write_whose_reply_is_lost_is_ambiguous_and_a_read_is_safe() {
 #[tokio::test]
 #[ignore = "needs: zookeeper; run: gate"]
 async fn a_refused_write_leaves_no_parent() {
-    let store = open().await;
+    refuse_writes(&open().await, &stranger().await, 10).await;
+}
+
+#[tokio::test]
+#[ignore = "needs: zookeeper; run: gate"]
+async fn a_refused_write_leaves_no_parent_although_it_had_to_create_it_twice() {
+    let own = ZooKeeper::start(ZooKeeperSetup::default().container_check_ms(10).client_proxy()).unwrap();
+    let store = open_at(&own.endpoints(), &patient()).await;
+    let other = Client::connect(&own.endpoints()[0]).await.unwrap();
+    own.member(0).unwrap().client_proxy().unwrap().delay(Duration::from_millis(100));
+    refuse_writes(&store, &other, 1).await;
+}
+
+/// Sends writes into new directories that their guards refuse, and waits until the server has removed the directories.
+async fn refuse_writes(store: &ZooKeeperBackend, other: &Client, writes: usize) {
     let prefix = prefix();
     let taken = Key::from(format!("{prefix}taken"));
-    drop(written(&store, vec![], put(&taken, "1")).await);
-    for user in 0..10 {
+    drop(written(store, vec![], put(&taken, "1")).await);
+    for user in 0..writes {
         let key = Key::from(format!("{prefix}users/{user}/name"));
         let guards = vec![Guard::Absent(key.clone()), Guard::Absent(taken.clone())];
-        assert!(matches!(commit(&store, guards, vec![put(&key, "1"), put(&taken, "2")]).await, Outcome::Conflict));
+        assert!(matches!(commit(store, guards, vec![put(&key, "1"), put(&taken, "2")]).await, Outcome::Conflict));
     }
-    let other = stranger().await;
     let directory = format!("/{prefix}users");
     until("the parents are gone", async || other.check_stat(&directory).await.unwrap().is_none()).await;
 }
