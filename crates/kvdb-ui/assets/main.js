@@ -1,6 +1,9 @@
 // The frame of the page: its views, the state of the store, and the loop that waits for changes.
 
 import { byId, call, element, name, sleep, visible } from "./common.js";
+import * as locks from "./locks.js";
+import * as members from "./members.js";
+import * as queues from "./queues.js";
 import * as tables from "./tables.js";
 import * as tree from "./tree.js";
 import * as value from "./value.js";
@@ -21,7 +24,7 @@ function showView() {
     value.choose(key, "replaceState");
     tree.reveal(value.chosen() ?? "");
   }
-  tables.showView();
+  [locks, queues, members].forEach((view) => view.showView());
 }
 
 /**
@@ -67,7 +70,7 @@ async function follow() {
       else showState("live");
       log(entries);
       // The end of an outage is a change, too.
-      if (!outage) [tree, value, tables].forEach((view) => view.update(entries));
+      if (!outage) [tree, value, locks, queues, members].forEach((view) => view.update(entries));
       await sleep(entries.length > 20 ? 1000 : 100);
     } catch (error) {
       if (hidden.signal.aborted) continue;

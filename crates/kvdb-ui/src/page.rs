@@ -26,6 +26,9 @@ const ASSETS: &[(&str, &str, &str)] = &[
     ("tree.js", "text/javascript", include_str!("../assets/tree.js")),
     ("value.js", "text/javascript", include_str!("../assets/value.js")),
     ("tables.js", "text/javascript", include_str!("../assets/tables.js")),
+    ("locks.js", "text/javascript", include_str!("../assets/locks.js")),
+    ("queues.js", "text/javascript", include_str!("../assets/queues.js")),
+    ("members.js", "text/javascript", include_str!("../assets/members.js")),
 ];
 
 /// A page that listens on the loopback interface. It only reads, unless [`Page::writable`] is set.

@@ -1,0 +1,112 @@
+// The view of queues and their jobs.
+
+import { button, call, dim, element, name, problem } from "./common.js";
+import { action, moment, table, view } from "./tables.js";
+
+/** The names of the queues. Finding them reads all names, so changes keep them up to date. */
+let queueNames;
+/**
+ * The jobs that are shown.
+ * @type {{ key: string, state: string } | undefined}
+ */
+let opened;
+/** The request for those jobs. It is repeated only after they may have changed. */
+let openJobs;
+/** Reads the queues again when the next job becomes due, which no watch reports. */
+let dueTimer;
+
+/** A timer cannot wait much longer than 24 days. */
+const LONGEST_WAIT_MS = 3_600_000;
+
+/**
+ * Returns the buttons that apply to a job in this state.
+ * @param {string} key
+ * @param {string} state
+ * @param {string} id
+ */
+function jobActions(key, state, id) {
+  const write = (path, method) => () => call(path, { key, id }, { method });
+  const retry = (question, path) => action("Retry", { id: `retry:${id}` }, { question, write: write(path, "POST"), refresh: showView });
+  const question = `Cancel the job ${id} of the queue ${key}? It is deleted, and no worker will run it.`;
+  const cancel = action("Cancel", { id: `cancel:${id}`, className: "danger" }, { question, write: write("jobs", "DELETE"), refresh: showView });
+  if (state === "dead") return [retry(`Put the dead job ${id} back into the queue ${key}? A worker will run it again.`, "dead")];
+  if (state === "running") return [];
+  if (state === "waiting") return [cancel];
+  return [retry(`Run the job ${id} of the queue ${key} now, before its time?`, "jobs"), cancel];
+}
+
+/** @param {{ key: string, state: string }} list */
+async function jobTable({ key, state }) {
+  const { jobs, more } = await (openJobs ??= call("jobs", { key, state }));
+  const row = ({ id, value, due, attempts, failed_at: failedAt, reason }) => [
+    element("span", { className: "holder job" }, name(id), ...jobActions(key, state, id)),
+    ...(state === "dead" ? [] : [moment(due)]),
+    String(attempts ?? "–"),
+    name(value),
+    moment(failedAt),
+    reason ? name(reason) : "–",
+  ];
+  const head = ["Job", ...(state === "dead" ? [] : ["Due"]), "Attempts", "Value", "Failed", "Reason"];
+  const title = element("h2", {}, `${state[0].toUpperCase()}${state.slice(1)} jobs of `, name(key));
+  const rest = more && dim(`These are the first ${jobs.length}. `, name("kvdb queue ls"), " prints more.");
+  return element("div", { id: "jobs" }, title, table(head, jobs.map(row)), rest);
+}
+
+const queues = view("queues", async () => {
+  const names = (queueNames ??= new Set(await call("queues")));
+  let details;
+  let nextDueIn = LONGEST_WAIT_MS;
+  const row = async (key) => {
+    const { waiting, claimed, retrying, scheduled, dead, next_due_in_ms: dueIn } = await call("queue", { key });
+    const counts = { waiting, running: claimed - retrying, retrying, scheduled, dead };
+    nextDueIn = Math.min(nextDueIn, dueIn ?? LONGEST_WAIT_MS);
+    if (opened?.key === key && counts[opened.state] > 0) {
+      details = await jobTable(opened).catch((error) => {
+        openJobs = undefined;
+        return problem(error.message);
+      });
+    }
+    const isOpen = (state) => opened?.key === key && opened.state === state;
+    const opener = (state, label, className = "") => {
+      const toggle = () => {
+        opened = isOpen(state) ? undefined : { key, state };
+        openJobs = undefined;
+        queues();
+      };
+      return counts[state] > 0 && button(label, toggle, { id: `${state}:${key}`, className, title: `The ${state} jobs`, ariaExpanded: isOpen(state) });
+    };
+    const cell = (count, ...content) => (count > 0 ? element("span", { className: "holder" }, ...content) : "0");
+    return [
+      name(key),
+      cell(waiting, opener("waiting", String(waiting))),
+      cell(claimed, opener("running", `${counts.running} running`), opener("retrying", `${retrying} retrying`, "bad")),
+      cell(scheduled, opener("scheduled", String(scheduled))),
+      cell(dead, opener("dead", String(dead), "bad")),
+    ];
+  };
+  const rows = await Promise.all([...names].sort().map(row));
+  clearTimeout(dueTimer);
+  dueTimer = setTimeout(showView, nextDueIn);
+  if (rows.length === 0) return dim("No queue has jobs. ", name("kvdb queue put NAME VALUE"), " adds one.");
+  const legend = dim("Click a count to list its jobs. A retrying job waits for its next attempt after a failure. A scheduled job is not due yet.");
+  return element("div", {}, table(["Name", "Waiting", "Claimed", "Scheduled", "Dead"], rows), legend, details);
+});
+
+/** A key that decides about the state of a job. The name of a parked job has its due time and its pause before the id. */
+const JOB_KEY = /^(?<queue>.*)\/(?<directory>jobs|jobs-failed|jobs_scheduled|claims|dead)\/(?:[0-9a-f]{16}\.[0-9a-f]+\.)?[0-9a-f]{16}-[0-9a-f]{8}$/;
+
+/** @param {{ event: string, key?: string }[]} changes */
+export function update(changes) {
+  const reloads = changes.some(({ event }) => event === "reload");
+  const ofJobs = changes.flatMap(({ key }) => key?.match(JOB_KEY)?.groups ?? []);
+  const changesOpenJobs = ({ queue, directory }) => queue === opened?.key && (directory === "dead") === (opened.state === "dead");
+  if (reloads) queueNames = undefined;
+  if (reloads || ofJobs.some(changesOpenJobs)) openJobs = undefined;
+  ofJobs.forEach(({ queue }) => queueNames?.add(queue));
+  if (reloads || ofJobs.length > 0) queues();
+}
+
+export function showView() {
+  openJobs = undefined;
+  queues();
+}
