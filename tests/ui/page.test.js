@@ -3,35 +3,7 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { request } from "node:http";
-import { join } from "node:path";
-import { after, test } from "node:test";
-import { Store, launch } from "./fixture.js";
-
-const browser = await launch();
-after(() => browser.close());
-
-function withStore(name, body) {
-  test(name, async (context) => {
-    const store = new Store();
-    context.after(() => store.close());
-    await body(store, context);
-  });
-}
-
-const button = (page, name) => page.getByRole("button", { name: new RegExp(`^(. )?${name}$`) });
-const sees = (page, text) => page.getByText(text).filter({ visible: true }).first().waitFor();
-const go = (page, view) => page.getByRole("link", { name: view }).click();
-const hold = (store, ...words) => store.start([...words, "--", "sleep", "600"]);
-
-async function screenshot(page, name) {
-  if (process.env.KVDB_SCREENSHOTS) await page.screenshot({ path: join(process.env.KVDB_SCREENSHOTS, `${name}.png`) });
-}
-
-/** Clicks a button, and returns the question that it asks. */
-async function answer(page, target, accepts) {
-  const asked = page.waitForEvent("dialog").then(async (dialog) => (await (accepts ? dialog.accept() : dialog.dismiss()), dialog.message()));
-  return (await Promise.all([asked, target.click()]))[0];
-}
+import { answer, browser, button, go, hold, screenshot, sees, withStore } from "./steps.js";
 
 /** Returns the status of a request that no browser would send. */
 const status = (url, options = {}) =>
@@ -84,35 +56,6 @@ withStore("changes, locks and jobs of other processes appear without a reload", 
   store.run(["queue", "put", "mail", "hello"]);
   await page.getByRole("row", { name: "mail 1 0 0" }).waitFor();
   assert.deepEqual(page.errors, []);
-});
-
-withStore("an edit that lost a race says so, and keeps the text", async (store) => {
-  store.run(["put", "color", "red"]);
-  const page = await store.open(browser, await store.serve("--write"));
-  await button(page, "color").click();
-  await button(page, "Edit").click();
-  await page.getByLabel("Value").fill("mine");
-  store.run(["put", "color", "theirs"]);
-  await sees(page, "at 3");
-  await button(page, "Save").click();
-  await sees(page, "somebody else changed this key after revision 2");
-  await screenshot(page, "race");
-  assert.deepEqual([await page.getByLabel("Value").inputValue(), store.run(["get", "color"])], ["mine", "theirs"]);
-
-  await button(page, "Cancel").click();
-  await button(page, "Edit").click();
-  await page.getByLabel("Value").fill("agreed");
-  await button(page, "Save").click();
-  await sees(page, "revision 4");
-  assert.equal(store.run(["get", "color"]), "agreed");
-  page.once("dialog", (dialog) => dialog.accept());
-  await button(page, "Delete").click();
-  await sees(page, "This key does not exist");
-  await button(page, "New key").click();
-  await page.getByLabel("Key", { exact: true }).fill("a+b &c");
-  await button(page, "Save").click();
-  await sees(page, "0 bytes");
-  assert.equal(store.run(["ls", "--keys"]), "a+b &c\n");
 });
 
 withStore("a stopped server shows as such, and the page recovers", async (store) => {
@@ -221,112 +164,6 @@ withStore("the address names the chosen key", async (store) => {
   assert.deepEqual([await page.getByLabel("Value").inputValue(), page.errors], ["mine", []]);
 });
 
-withStore("after a conflict the editor shows the other value, and replaces only that one", async (store) => {
-  store.run(["put", "color", "red"]);
-  const page = await store.open(browser, await store.serve("--write"));
-  await button(page, "color").click();
-  await button(page, "Edit").click();
-  await page.getByLabel("Value").fill("mine");
-  store.run(["put", "color", "theirs"]);
-  await button(page, "Save").click();
-  await sees(page, /^theirs$/);
-  store.run(["put", "color", "third"]);
-  await button(page, "Save anyway").click();
-  await sees(page, /^third$/);
-  store.run(["del", "color"]);
-  await button(page, "Save anyway").click();
-  await sees(page, "The key is deleted now");
-  await button(page, "Save anyway").click();
-  await sees(page, "4 bytes");
-  assert.equal(store.run(["get", "color"]), "mine");
-
-  await button(page, "New key").click();
-  await page.getByLabel("Key", { exact: true }).fill("color");
-  await page.getByLabel("Value").fill("new");
-  await button(page, "Save").click();
-  await sees(page, /^mine$/);
-  await button(page, "Save anyway").click();
-  await sees(page, "3 bytes");
-  assert.deepEqual([store.run(["get", "color"]), page.errors], ["new", []]);
-});
-
-/** Stores a value as `app`, and opens it in the editor. */
-async function editing(store, value) {
-  store.run(["put", "app", value]);
-  const page = await store.open(browser, `${await store.serve("--write")}#keys?key=app`);
-  await button(page, "Edit").click();
-  return page;
-}
-
-async function submit(page, text, label = "Save") {
-  await page.getByLabel("Value").fill(text);
-  await button(page, label).click();
-}
-
-withStore("a typo in JSON is located, and can be corrected", async (store) => {
-  const page = await editing(store, '{"port":1}');
-  for (const [text, position] of [
-    ["", "line 1, column 1"],
-    ["[1,]", "line 1, column 4"],
-    ["[1}", "line 1, column 3"],
-    ["[01]", "line 1, column 3"],
-    ["{},", "line 1, column 3"],
-    ['{"a" 1}', "line 1, column 6"],
-    ['{"a":1,}', "line 1, column 8"],
-    ['{"a":[]', "line 1, column 8"],
-    ['["a\\q"]', "line 1, column 4"],
-    ['["a\n"]', "line 1, column 4"],
-    ['["😀", <img>]', "line 1, column 7"],
-    ['{\n  "port": 2\n  "tls": true\n}', "line 3, column 3"],
-  ]) {
-    await submit(page, text);
-    await sees(page, `invalid JSON at ${position}.`);
-  }
-  await screenshot(page, "invalid-json");
-  await button(page, "Save").click();
-  assert.equal(store.run(["get", "app"]), '{"port":1}');
-  await page.keyboard.type(",");
-  assert.equal(await button(page, "Save invalid JSON").count(), 0);
-  await button(page, "Save").click();
-  await sees(page, "revision 3");
-  assert.deepEqual([store.run(["get", "app"]), page.errors], ['{\n  "port": 2\n  ,"tls": true\n}', []]);
-});
-
-withStore("only an edit of a JSON object or array is checked", async (store) => {
-  const page = await editing(store, "[]");
-  await submit(page, "42");
-  await button(page, "Edit").click();
-  await submit(page, "{");
-  await sees(page, "revision 4");
-  assert.equal(store.run(["get", "app"]), "{");
-});
-
-withStore("saving invalid JSON keeps the revision check", async (store) => {
-  const page = await editing(store, "[1]");
-  await submit(page, "[2");
-  store.run(["put", "app", "[3]"]);
-  await button(page, "Save invalid JSON").click();
-  await sees(page, "somebody else changed this key");
-  assert.deepEqual([store.run(["get", "app"]), await button(page, "Save invalid JSON").count()], ["[3]", 0]);
-  await button(page, "Save anyway").click();
-  await sees(page, "2 bytes");
-  assert.equal(store.run(["get", "app"]), "[2");
-});
-
-withStore("Save anyway asks before it replaces JSON with a typo", async (store) => {
-  const page = await editing(store, "plain");
-  store.run(["put", "app", "[3]"]);
-  await submit(page, "[2]");
-  await sees(page, "somebody else changed this key");
-  await submit(page, "[2 3]", "Save anyway");
-  await sees(page, "invalid JSON at line 1, column 4.");
-  await sees(page, /^\[3\]$/);
-  await screenshot(page, "invalid-json-race");
-  await button(page, "Save invalid JSON").click();
-  await sees(page, "5 bytes");
-  assert.equal(store.run(["get", "app"]), "[2 3]");
-});
-
 withStore("the history marks the changed fields of one-line JSON", async (store) => {
   const page = await store.open(browser, await store.serve("--write"));
   const many = Array.from({ length: 2000 }, (_, n) => n);
@@ -385,17 +222,6 @@ withStore("the locks table fits the ids of Kubernetes pods", async (store) => {
     assert.ok(await page.locator("#view-locks").evaluate((it) => it.scrollWidth <= it.clientWidth), `overflow at ${width} px`);
     assert.deepEqual(await page.locator("time").evaluateAll((all) => all.map((it) => it.getClientRects().length)), [1, 1, 1]);
   }
-});
-
-withStore("Save and Delete look different from tabs and Cancel", async (store) => {
-  store.run(["put", "color", "red"]);
-  const page = await store.open(browser, await store.serve("--write"));
-  const look = (name) => button(page, name).evaluate((it) => globalThis.getComputedStyle(it).color);
-  await button(page, "color").click();
-  const looks = { tab: await look("Text"), other: await look("Bytes"), remove: await look("Delete") };
-  await button(page, "Edit").click();
-  assert.equal(new Set([looks.tab, looks.other, looks.remove, await look("Save")]).size, 4);
-  assert.equal(new Set([await look("Cancel"), looks.remove, await look("Save")]).size, 3);
 });
 
 withStore("a lock is broken after a question, and is readable at 420 px", async (store) => {
@@ -580,19 +406,6 @@ withStore("a delayed job is shown as scheduled", async (store) => {
   store.run(["queue", "put", "mail", "hello", "--delay", "1h"]);
   const page = await store.open(browser, `${await store.serve()}#queues`);
   await page.getByRole("row", { name: "mail 0 0 1 0" }).waitFor();
-});
-
-withStore("with two of three members dead, the third is up and there is no quorum", async (store) => {
-  const members = await store.startEtcdCluster();
-  const page = await store.open(browser, `${await store.serve()}#members`);
-  await page.getByRole("row", { name: "leader healthy" }).waitFor();
-  members.slice(1).forEach((member) => member.kill("SIGKILL"));
-  await page.getByRole("row", { name: "m0 follower up, but has no leader" }).waitFor();
-  await sees(page, "There is no quorum");
-  assert.equal(await page.getByRole("row", { name: /voter no reply.* http:\/\/127\.0\.0\.1:\d+/ }).count(), 2);
-  await page.getByRole("status").getByText("no quorum").waitFor();
-  await screenshot(page, "no-quorum");
-  assert.throws(() => store.run(["status"]), ({ stdout }) => /m0 .*up, but has no leader/.test(stdout) && /no quorum/.test(stdout));
 });
 
 withStore("the list of locks says where it looked, and names other domains and idle workers", async (store) => {
