@@ -60,16 +60,24 @@ export class Store {
     this.run(["--timeout", "60s", "ls", "none"]);
   }
 
-  /** Starts a cluster of three, and returns its processes. */
+  /** Starts a cluster of three, and returns its members. A member that you `stop` and `start` keeps its data. */
   async startEtcdCluster() {
-    const ports = await freePorts(6);
-    const [clients, peers] = [ports.slice(0, 3), ports.slice(3)].map((some) => some.map((port) => `127.0.0.1:${port}`));
+    const addresses = (await freePorts(6)).map((port) => `127.0.0.1:${port}`);
+    const clients = addresses.slice(0, 3);
+    const peers = addresses.slice(3);
     const cluster = `--initial-cluster=${peers.map((peer, at) => `m${at}=http://${peer}`)}`;
     const members = clients.map((client, at) => {
       const urls = [`--listen-client-urls=http://${client}`, `--advertise-client-urls=http://${client}`, `--listen-peer-urls=http://${peers[at]}`];
-      return spawn(KVDB_ETCD, [...urls, `--name=m${at}`, `--initial-advertise-peer-urls=http://${peers[at]}`, cluster], { ...this.options, stdio: "ignore" });
+      // A slow disk must not cause an election. A restarted process keeps its unsynced writes.
+      const words = [...urls, `--name=m${at}`, `--initial-advertise-peer-urls=http://${peers[at]}`, cluster, "--unsafe-no-fsync"];
+      let child;
+      const start = () => {
+        child = spawn(KVDB_ETCD, words, { ...this.options, stdio: "ignore" });
+        this.children.push(child);
+      };
+      start();
+      return { start, stop: () => kill(child) };
     });
-    this.children.push(...members);
     this.uri = `etcd://${clients}/shop`;
     this.run(["--timeout", "60s", "ls", "none"]);
     return members;

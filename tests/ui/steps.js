@@ -1,7 +1,9 @@
 // The browser of a test file, and the steps that a user takes in it.
 
+import assert from "node:assert/strict";
 import { join } from "node:path";
 import { after, test } from "node:test";
+import { setTimeout } from "node:timers/promises";
 import { Store, launch } from "./fixture.js";
 
 export const browser = await launch();
@@ -14,6 +16,8 @@ export function withStore(name, body) {
     await body(store, context);
   });
 }
+
+export const PHONE = { viewport: { width: 375, height: 600 } };
 
 export const button = (page, name) => page.getByRole("button", { name: new RegExp(`^(. )?${name}$`) });
 export const sees = (page, text) => page.getByText(text).filter({ visible: true }).first().waitFor();
@@ -30,9 +34,9 @@ export async function answer(page, target, accepts) {
   return (await Promise.all([asked, target.click()]))[0];
 }
 
-/** Stores a value as `app`, and opens it in the editor. */
-export async function editing(store, value) {
-  store.run(["put", "app", value]);
+/** Stores a value as `app` with the options of `kvdb put`, and opens it in the editor. */
+export async function editing(store, value, ...options) {
+  store.run(["put", "app", value, ...options]);
   const page = await store.open(browser, `${await store.serve("--write")}#keys?key=app`);
   await button(page, "Edit").click();
   return page;
@@ -42,4 +46,22 @@ export async function editing(store, value) {
 export async function submit(page, text, label = "Save") {
   await page.getByLabel("Value").fill(text);
   await button(page, label).click();
+}
+
+/** Waits until the middle of an element is on the screen, where nothing clips or covers it. */
+export async function inView(target) {
+  const isShown = (it) => {
+    const { x, y, width, height } = it.getBoundingClientRect();
+    return it.contains(it.ownerDocument.elementFromPoint(x + width / 2, y + height / 2));
+  };
+  await target.page().waitForFunction(isShown, await target.elementHandle());
+}
+
+/** Waits for a condition outside the page. */
+export async function until(condition) {
+  const deadline = Date.now() + 60_000;
+  while (!condition()) {
+    assert.ok(Date.now() < deadline, `timed out: ${condition}`);
+    await setTimeout(100);
+  }
 }
