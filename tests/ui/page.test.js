@@ -193,6 +193,16 @@ withStore("the history marks the changed fields of one-line JSON", async (store)
   assert.deepEqual(page.errors, []);
 });
 
+withStore("the address works without its last slash, and an unknown path is explained", async (store) => {
+  store.run(["put", "app", "first"]);
+  const url = await store.serve();
+  const page = await store.open(browser, `${url.slice(0, -1)}#keys?key=app`);
+  await sees(page, /^first$/);
+  const unknown = await fetch(`${url}keys`);
+  assert.equal(unknown.status, 404);
+  assert.match(await unknown.text(), /open the address that `kvdb ui` has printed/);
+});
+
 withStore("the search asks for Enter until it has run", async (store) => {
   const page = await store.open(browser, await store.serve("--write"));
   const hint = page.getByText("Press Enter to search");

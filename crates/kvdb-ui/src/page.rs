@@ -5,7 +5,9 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use axum::extract::{DefaultBodyLimit, State};
+use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
+use axum::response::Redirect;
 use axum::routing::{get, post};
 use axum::{Json, Router, middleware};
 use kvdb::prelude::*;
@@ -80,12 +82,16 @@ impl Page {
     /// # Errors
     /// Returns any I/O error from the HTTP server.
     pub async fn serve(self) -> io::Result<()> {
-        let (app, root) = (Arc::new(self.app), self.access.root());
+        let app = Arc::new(self.app);
+        let root = self.access.root();
+        let to_root = Redirect::temporary(&root);
         let path = |name: &str| format!("{root}{name}");
         let assets = ASSETS.iter().fold(Router::new(), |router, (name, kind, content)| {
             router.route(&path(name), get(async move || ([(CONTENT_TYPE, *kind)], *content)))
         });
         let router = assets
+            // The page's links are relative, so its address must end with a slash.
+            .route(root.trim_end_matches('/'), get(to_root))
             .route(&path("api/store"), get(store))
             .route(&path("api/changes"), get(changes::next))
             .route(&path("api/keys"), get(browse::keys))
@@ -98,6 +104,7 @@ impl Page {
             .route(&path("api/jobs"), get(queues::jobs).post(queues::make_due).delete(queues::cancel))
             .route(&path("api/dead"), post(queues::revive))
             .route(&path("api/members"), get(coordination::members))
+            .fallback((StatusCode::NOT_FOUND, "there is no such page: open the address that `kvdb ui` has printed"))
             // JSON escaping can expand one byte to six.
             .layer(DefaultBodyLimit::max(8 * values::TEXT_BYTES))
             .layer(middleware::from_fn_with_state(Arc::new(self.access), access::guard))
