@@ -44,6 +44,9 @@ export const problem = (text) => element("p", { className: "problem", role: "ale
  */
 export const button = (label, onclick, more) => element("button", { id: `button:${label}`, type: "button", onclick, ...more }, label);
 
+/** @param {string} task What a page with `--write` can do. */
+export const readOnly = (task) => dim(`This page is read-only. To ${task}, run `, name("kvdb ui --write"), ".");
+
 /**
  * Replaces the content of an element. The focus moves to the new element with the same id.
  * @param {HTMLElement} parent
@@ -62,14 +65,14 @@ const PROPERTIES = ["onclick", "since", "at"];
 const identity = (node) => `${node.nodeName} ${node.id || node.key || ""}`;
 
 /**
- * Like `show`, but keeps the nodes that remain, so that a selection or a click survives. Nodes match by their tag and
- * their `id` or `key`, and then by their order.
+ * Sets the content of an element. It keeps the nodes that remain, so that the focus, a selection, a scroll position and
+ * a click survive. Nodes match by their tag and their `id` or `key`, and then by their order.
  * @param {Element} parent
- * @param {...Node} children
+ * @param {...(Node | false | null | undefined)} children
  */
 export function patch(parent, ...children) {
   const unused = [...parent.childNodes];
-  const kept = children.map((child) => {
+  const kept = children.filter(Boolean).map((child) => {
     const at = unused.findIndex((old) => identity(old) === identity(child));
     return at < 0 ? child : adopt(unused.splice(at, 1)[0], child);
   });
@@ -101,18 +104,56 @@ function adopt(old, wanted) {
   return old;
 }
 
+/** How long a slow click takes. */
+const CLICK_MS = 700;
+
 /**
- * Calls the server. An error has the `status` of the response, if there was one.
+ * Waits a moment for a click in `parent` to end, because an update can move the button away from the pointer.
+ * @param {Element} parent
+ */
+export async function endOfClick(parent) {
+  if (!parent.querySelector("button:active")) return;
+  await Promise.race([sleep(CLICK_MS), new Promise((resolve) => addEventListener("click", resolve, { once: true }))]);
+}
+
+/** How much of a tall element must be on the screen for the user to notice it. */
+const NOTICEABLE_PX = 300;
+
+/**
+ * Scrolls to an element that the user has opened, unless its beginning is already on the screen.
+ * @param {Element} opened
+ */
+export function bringIntoView(opened) {
+  const { top, height } = opened.getBoundingClientRect();
+  if (top < 0 || top + Math.min(height, NOTICEABLE_PX) > innerHeight) opened.scrollIntoView();
+}
+
+/** The server's status for a write that the store has not confirmed. */
+const UNCONFIRMED = 504;
+
+/**
+ * Calls the server. An error has the `status` of the response, if there was one. If a write may have been applied
+ * despite the error, `isAmbiguous` is set.
  * @param {string} path
  * @param {Record<string, unknown>} [query]
- * @param {RequestInit} [options]
+ * @param {RequestInit} [options] Only a write names its `method`.
  */
 export async function call(path, query = {}, options = {}) {
   const given = Object.entries(query).filter(([, value]) => value !== undefined);
-  const response = await fetch(`api/${path}?${new URLSearchParams(given)}`, options);
-  if (!response.ok) throw Object.assign(new Error(await response.text()), { status: response.status });
-  return response.json();
+  let response;
+  let text;
+  try {
+    response = await fetch(`api/${path}?${new URLSearchParams(given)}`, options);
+    text = await response.text();
+  } catch (cause) {
+    throw Object.assign(new Error("kvdb ui did not reply. Check that it is still running.", { cause }), { isAmbiguous: "method" in options });
+  }
+  if (!response.ok) throw Object.assign(new Error(text), { status: response.status, isAmbiguous: response.status === UNCONFIRMED });
+  return JSON.parse(text);
 }
+
+/** @param {Error & { isAmbiguous?: boolean }} error The error of a write. */
+export const alertFailure = (error) => alert(visible(error.isAmbiguous ? `The change may or may not have been made: ${error.message}` : error.message));
 
 /**
  * Returns a function that runs `work`, never twice at once. Calls during a run or its pause cause one more run.
@@ -120,7 +161,8 @@ export async function call(path, query = {}, options = {}) {
  * @param {number} pause Milliseconds.
  */
 export function oneAtATime(work, pause) {
-  let [isRunning, isWanted] = [false, false];
+  let isRunning = false;
+  let isWanted = false;
   return async () => {
     isWanted = true;
     if (isRunning) return;
@@ -140,9 +182,17 @@ export function oneAtATime(work, pause) {
 /** @param {number} milliseconds */
 export const sleep = (milliseconds) => new Promise((resolve) => setTimeout(resolve, milliseconds));
 
-/** @param {number} milliseconds */
+/**
+ * Formats a duration, rounded to its last unit: `90 s`, `45 min`, `5 h 30 min` or `2 d 12 h`.
+ * @param {number} milliseconds
+ */
 export function duration(milliseconds) {
-  const seconds = Math.max(0, milliseconds / 1000);
-  const [unit, length] = [["d", 86400], ["h", 3600], ["min", 60]].find(([, length]) => seconds >= 2 * length) ?? ["s", 1];
-  return `${Math.floor(seconds / length)} ${unit}`;
+  const seconds = Math.floor(Math.max(0, milliseconds / 1000));
+  const minutes = Math.round(seconds / 60);
+  const hours = Math.round(seconds / 3600);
+  const rest = (count, unit) => (count > 0 ? ` ${count} ${unit}` : "");
+  if (seconds < 120) return `${seconds} s`;
+  if (minutes < 120) return `${minutes} min`;
+  if (minutes < 48 * 60) return `${Math.floor(minutes / 60)} h${rest(minutes % 60, "min")}`;
+  return `${Math.floor(hours / 24)} d${rest(hours % 24, "h")}`;
 }

@@ -1,7 +1,7 @@
 // The view of locks, elections, semaphores and shards.
 
-import { button, byId, call, dim, element, name, oneAtATime, show, visible } from "./common.js";
-import { action, age, badge, clock, grouped, lines, table, view } from "./tables.js";
+import { bringIntoView, button, byId, call, dim, element, name, oneAtATime, patch, visible } from "./common.js";
+import { action, age, badge, clock, grouped, lines, missingActions, table, view } from "./tables.js";
 
 /** The locks of a page. */
 const PAGE = 50;
@@ -110,7 +110,8 @@ function lockTable(all, set) {
   };
   const range = dim(`${grouped(first + 1)} to ${grouped(first + rows.length)} of ${grouped(all.length)}`);
   const pages = element("div", { className: "buttons" }, turn("Previous", first - PAGE), turn("Next", first + PAGE), range);
-  return element("div", {}, all.length > PAGE && pages, table(["Name", "Kind", "Holder", "Age", "Token", "Waiters, the next first"], rows));
+  const head = ["Name", "Kind", "Holder", "Age", "Token", "Waiters, the next first"];
+  return element("div", { id: `locks:${JSON.stringify(set)}` }, all.length > PAGE && pages, table(head, rows));
 }
 
 /**
@@ -132,6 +133,7 @@ function setCard(set, all, found) {
   const toggle = () => {
     if (!openSets.delete(set)) openSets.add(set);
     showLocks();
+    if (openSets.has(set)) bringIntoView(byId(`locks:${JSON.stringify(set)}`));
   };
   const head = element(
     "div",
@@ -142,7 +144,7 @@ function setCard(set, all, found) {
     button(isOpen ? "Hide shards" : "Show shards", toggle, { id: `shards:${set}`, ariaExpanded: isOpen }),
   );
   const roster = members.length > 0 && table(["Member", "Address", "State", "Shards", "Age"], members.map(row));
-  return element("section", { className: "card set" }, head, roster, isOpen && lockTable(found, set));
+  return element("section", { key: set, className: "card set" }, head, roster, isOpen && lockTable(found, set));
 }
 
 function lockPage() {
@@ -154,11 +156,11 @@ function lockPage() {
   const cards = [...sets].filter(([, all]) => all.some(matches)).map(([set, all]) => setCard(set, all, all.filter(matches)));
   const found = others.filter(matches);
   if (found.length + cards.length === 0) return dim("No lock matches the filter.");
-  return element("div", {}, found.length > 0 && lockTable(found, null), ...cards);
+  return element("div", {}, missingActions("break locks"), found.length > 0 && lockTable(found, null), ...cards);
 }
 
 function showLocks() {
-  if (listed) show(byId("locks"), lockPage());
+  if (listed) patch(byId("locks"), lockPage());
 }
 
 byId("filter").addEventListener("input", () => {
@@ -185,7 +187,7 @@ const domains = oneAtATime(async () => {
     (all) => all.length > 0 && element("p", {}, "Other domains have locks: ", name(named(all)), ". ", name("kvdb --domain NAME ui"), " shows them."),
     (error) => dim(`The search for locks in other domains failed: ${error.message}`),
   );
-  show(byId("domains"), found);
+  patch(byId("domains"), found);
 }, 500);
 
 /** @param {{ event: string }[]} changes */

@@ -1,14 +1,16 @@
 // The view of queues and their jobs.
 
-import { button, call, dim, element, name, problem } from "./common.js";
-import { action, moment, table, view } from "./tables.js";
+import { bringIntoView, button, byId, call, dim, element, name, problem } from "./common.js";
+import { action, missingActions, moment, table, view } from "./tables.js";
 
 /** The names of the queues. Finding them reads all names, so changes keep them up to date. */
 let queueNames;
 /**
- * The jobs that are shown.
- * @type {{ key: string, state: string } | undefined}
+ * A list of jobs. `values` has the opened values by job id, or an error's text in their place.
+ * @typedef {{ key: string, state: string, values: Map<string, { text?: string, error?: string }>, isDrawn?: boolean }} JobList
  */
+
+/** @type {JobList | undefined} The jobs that are shown. */
 let opened;
 /** The request for those jobs. It is repeated only after they may have changed. */
 let openJobs;
@@ -35,32 +37,56 @@ function jobActions(key, state, id) {
   return [retry(`Run the job ${id} of the queue ${key} now, before its time?`, "jobs"), cancel];
 }
 
-/** @param {{ key: string, state: string }} list */
-async function jobTable({ key, state }) {
+/**
+ * Returns a job's value, with a button that opens it if the list has only its beginning.
+ * @param {JobList} list
+ * @param {{ id: string, value: string, cut: boolean }} job
+ */
+function jobValue({ key, values }, { id, value, cut: isCut }) {
+  if (!isCut) return name(value);
+  const { text, error } = values.get(id) ?? {};
+  const toggle = async () => {
+    if (text) values.delete(id);
+    else values.set(id, await call("job", { key, id }).catch(({ message }) => ({ error: message })));
+    queues();
+  };
+  const opener = button(text ? "Show less" : "Show all", toggle, { id: `value:${id}` });
+  return element("div", {}, text ? element("pre", {}, text) : name(`${value}… `), opener, error && problem(error));
+}
+
+/** @param {JobList} list */
+async function jobTable(list) {
+  const { key, state } = list;
   const { jobs, more } = await (openJobs ??= call("jobs", { key, state }));
-  const row = ({ id, value, due, attempts, failed_at: failedAt, reason }) => [
+  const row = ({ id, value, cut, due, attempts, failed_at: failedAt, reason }) => [
     element("span", { className: "holder job" }, name(id), ...jobActions(key, state, id)),
     ...(state === "dead" ? [] : [moment(due)]),
     String(attempts ?? "–"),
-    name(value),
+    jobValue(list, { id, value, cut }),
     moment(failedAt),
     reason ? name(reason) : "–",
   ];
   const head = ["Job", ...(state === "dead" ? [] : ["Due"]), "Attempts", "Value", "Failed", "Reason"];
   const title = element("h2", {}, `${state[0].toUpperCase()}${state.slice(1)} jobs of `, name(key));
   const rest = more && dim(`These are the first ${jobs.length}. `, name("kvdb queue ls"), " prints more.");
-  return element("div", { id: "jobs" }, title, table(head, jobs.map(row)), rest);
+  const missing = state === "running" ? dim("A running job can't be retried or cancelled.") : missingActions("retry or cancel jobs");
+  return element("div", {}, title, missing, table(head, jobs.map(row)), rest);
 }
 
-const queues = view("queues", async () => {
+/** The list that `queueTable` has last returned. A click during a read changes `opened` before the list is drawn. */
+let listed;
+
+async function queueTable() {
   const names = (queueNames ??= new Set(await call("queues")));
   let details;
+  listed = undefined;
   let nextDueIn = LONGEST_WAIT_MS;
   const row = async (key) => {
     const { waiting, claimed, retrying, scheduled, dead, next_due_in_ms: dueIn } = await call("queue", { key });
     const counts = { waiting, running: claimed - retrying, retrying, scheduled, dead };
     nextDueIn = Math.min(nextDueIn, dueIn ?? LONGEST_WAIT_MS);
     if (opened?.key === key && counts[opened.state] > 0) {
+      listed = opened;
       details = await jobTable(opened).catch((error) => {
         openJobs = undefined;
         return problem(error.message);
@@ -69,7 +95,7 @@ const queues = view("queues", async () => {
     const isOpen = (state) => opened?.key === key && opened.state === state;
     const opener = (state, label, className = "") => {
       const toggle = () => {
-        opened = isOpen(state) ? undefined : { key, state };
+        opened = isOpen(state) ? undefined : { key, state, values: new Map() };
         openJobs = undefined;
         queues();
       };
@@ -89,7 +115,13 @@ const queues = view("queues", async () => {
   dueTimer = setTimeout(showView, nextDueIn);
   if (rows.length === 0) return dim("No queue has jobs. ", name("kvdb queue put NAME VALUE"), " adds one.");
   const legend = dim("Click a count to list its jobs. A retrying job waits for its next attempt after a failure. A scheduled job is not due yet.");
-  return element("div", {}, table(["Name", "Waiting", "Claimed", "Scheduled", "Dead"], rows), legend, details);
+  return element("div", {}, table(["Name", "Waiting", "Claimed", "Scheduled", "Dead"], rows), legend, details && element("div", { id: "jobs" }, details));
+}
+
+const queues = view("queues", queueTable, () => {
+  if (!listed || listed.isDrawn || !byId("jobs")) return;
+  listed.isDrawn = true;
+  bringIntoView(byId("jobs"));
 });
 
 /** A key that decides about the state of a job. The name of a parked job has its due time and its pause before the id. */

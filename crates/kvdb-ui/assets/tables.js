@@ -1,11 +1,9 @@
 // What the views of locks, queues and members share: tables, times, and buttons that write.
 
-import { button, byId, dim, duration, element, oneAtATime, patch, problem, show, sleep, visible } from "./common.js";
+import { alertFailure, button, byId, dim, duration, element, endOfClick, oneAtATime, patch, problem, readOnly, visible } from "./common.js";
 
-/** How long a slow click takes. */
-const CLICK_MS = 700;
-
-let isWritable = false;
+/** Undefined until the server has described itself. */
+let isWritable;
 
 /** @param {{ writable: boolean }} store */
 export function start(store) {
@@ -62,16 +60,17 @@ setInterval(() => {
  * Returns the function that reads a view again, if it is visible.
  * @param {string} id
  * @param {() => Promise<Node | (() => Node)>} content Resolves to a function if a click can change what is drawn.
+ * @param {() => void} [onDrawn]
  */
-export const view = (id, content) =>
+export const view = (id, content, onDrawn) =>
   oneAtATime(async () => {
     if (byId(`view-${id}`).hidden) return;
-    if (!byId(id).firstChild) show(byId(id), dim("Loading…"));
+    if (!byId(id).firstChild) patch(byId(id), dim("Loading…"));
     const fresh = await content().catch((error) => problem(error.message));
-    // An update can move a button away from the pointer, so it waits a moment for a click to end.
-    if (byId(id).querySelector("button:active")) await sleep(CLICK_MS);
+    await endOfClick(byId(id));
     try {
       patch(byId(id), typeof fresh === "function" ? fresh() : fresh);
+      onDrawn?.();
     } catch (error) {
       patch(byId(id), problem(error.message));
     }
@@ -86,8 +85,14 @@ export const view = (id, content) =>
 export function action(label, properties, { question, write, refresh }) {
   const onclick = async () => {
     if (!confirm(visible(question))) return;
-    await write().catch((error) => alert(visible(error.message)));
+    await write().catch(alertFailure);
     refresh();
   };
   return isWritable && button(label, onclick, properties);
 }
+
+/**
+ * Explains why a page that only reads has no buttons for a task.
+ * @param {string} task
+ */
+export const missingActions = (task) => isWritable === false && readOnly(task);

@@ -102,6 +102,7 @@ impl Page {
             .route(&path("api/queues"), get(queues::names))
             .route(&path("api/queue"), get(queues::counts))
             .route(&path("api/jobs"), get(queues::jobs).post(queues::make_due).delete(queues::cancel))
+            .route(&path("api/job"), get(queues::job_value))
             .route(&path("api/dead"), post(queues::revive))
             .route(&path("api/members"), get(coordination::members))
             .fallback((StatusCode::NOT_FOUND, "there is no such page: open the address that `kvdb ui` has printed"))

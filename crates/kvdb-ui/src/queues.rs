@@ -1,10 +1,11 @@
 //! Queues and their jobs.
 
+use std::borrow::Cow;
 use std::time::SystemTime;
 
 use axum::Json;
 use axum::extract::{Query, State};
-use kvdb::key_text::escape;
+use kvdb::key_text::{escape, from_bytes};
 use kvdb::prelude::*;
 use kvdb::recipes::{JobInfo, JobState, Queue};
 use serde::Deserialize;
@@ -51,17 +52,22 @@ pub(crate) struct Listed {
     state: String,
 }
 
+/// Returns a job's value. A binary value is escaped like a key, so that no byte is lost.
+fn text_of(job: &JobInfo) -> Cow<'_, str> {
+    str::from_utf8(&job.value).map_or_else(|_| escape(&from_bytes(&job.value)).into_owned().into(), Cow::Borrowed)
+}
+
 /// Returns the first `jobs` of a state, and whether there are `more`.
 pub(crate) async fn jobs(State(app): Shared, Query(Listed { key, state }): Query<Listed>) -> Reply {
     let states = [JobState::Waiting, JobState::Running, JobState::Retrying, JobState::Scheduled, JobState::Dead];
     let state = states.into_iter().find(|known| known.to_string() == state);
     let state = state.ok_or_else(|| Error::invalid("this is not a state of a job"))?;
     let describe = |job: &JobInfo| {
-        let text = String::from_utf8_lossy(&job.value);
-        let value: String = text.chars().take(SHOWN_CHARS).chain(text.chars().nth(SHOWN_CHARS).map(|_| '…')).collect();
+        let text = text_of(job);
         json!({
             "id": escape(&job.id),
-            "value": value,
+            "value": text.chars().take(SHOWN_CHARS).collect::<String>(),
+            "cut": text.chars().nth(SHOWN_CHARS).is_some(),
             "due": milliseconds(job.due),
             "attempts": job.attempts,
             "failed_at": milliseconds(job.failed_at),
@@ -78,6 +84,13 @@ pub(crate) async fn jobs(State(app): Shared, Query(Listed { key, state }): Query
 pub(crate) struct Chosen {
     key: Name,
     id: Name,
+}
+
+/// Returns the whole value of a job.
+pub(crate) async fn job_value(State(app): Shared, Query(Chosen { key, id }): Query<Chosen>) -> Reply {
+    let job = Queue::new(&app.kv, &key.0).job(&id.0).await?;
+    let job = job.ok_or_else(|| Error::new(ErrorKind::NotFound, "the job has finished, or has been removed"))?;
+    Ok(Json(json!({ "text": text_of(&job) })))
 }
 
 pub(crate) async fn revive(State(app): Shared, Query(Chosen { key, id }): Query<Chosen>) -> Reply {

@@ -3,7 +3,7 @@
 use axum::Json;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use kvdb::{Error, key_text};
+use kvdb::{Error, ErrorKind, Retry, key_text};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -22,7 +22,10 @@ impl From<Error> for Failure {
 impl IntoResponse for Failure {
     fn into_response(self) -> Response {
         let status = match &self.0 {
+            error if error.retry() == Retry::Ambiguous => StatusCode::GATEWAY_TIMEOUT,
             error if error.is_conflict() || error.is_not_found() => StatusCode::CONFLICT,
+            // The key has expired while it was being saved.
+            error if *error.kind() == ErrorKind::LeaseNotFound => StatusCode::CONFLICT,
             error if error.is_transient() => StatusCode::SERVICE_UNAVAILABLE,
             _ => StatusCode::UNPROCESSABLE_ENTITY,
         };
