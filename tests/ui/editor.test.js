@@ -1,7 +1,7 @@
 // Editing, creating and deleting keys.
 
 import assert from "node:assert/strict";
-import { browser, button, editing, screenshot, sees, submit, withStore } from "./steps.js";
+import { PHONE, answer, browser, button, editing, inView, screenshot, sees, submit, until, withStore } from "./steps.js";
 
 withStore("an edit that lost a race says so, and keeps the text", async (store) => {
   store.run(["put", "color", "red"]);
@@ -12,7 +12,7 @@ withStore("an edit that lost a race says so, and keeps the text", async (store) 
   store.run(["put", "color", "theirs"]);
   await sees(page, "at 3");
   await button(page, "Save").click();
-  await sees(page, "somebody else changed this key after revision 2");
+  await sees(page, "this key has changed since revision 2");
   await screenshot(page, "race");
   assert.deepEqual([await page.getByLabel("Value").inputValue(), store.run(["get", "color"])], ["mine", "theirs"]);
 
@@ -42,12 +42,12 @@ withStore("after a conflict the editor shows the other value, and replaces only 
   await button(page, "Save").click();
   await sees(page, /^theirs$/);
   store.run(["put", "color", "third"]);
-  await button(page, "Save anyway").click();
+  await button(page, "Overwrite").click();
   await sees(page, /^third$/);
   store.run(["del", "color"]);
-  await button(page, "Save anyway").click();
-  await sees(page, "The key is deleted now");
-  await button(page, "Save anyway").click();
+  await button(page, "Overwrite").click();
+  await sees(page, "this key has been deleted");
+  await button(page, "Create again").click();
   await sees(page, "4 bytes");
   assert.equal(store.run(["get", "color"]), "mine");
 
@@ -56,7 +56,7 @@ withStore("after a conflict the editor shows the other value, and replaces only 
   await page.getByLabel("Value").fill("new");
   await button(page, "Save").click();
   await sees(page, /^mine$/);
-  await button(page, "Save anyway").click();
+  await button(page, "Overwrite").click();
   await sees(page, "3 bytes");
   assert.deepEqual([store.run(["get", "color"]), page.errors], ["new", []]);
 });
@@ -104,19 +104,19 @@ withStore("saving invalid JSON keeps the revision check", async (store) => {
   await submit(page, "[2");
   store.run(["put", "app", "[3]"]);
   await button(page, "Save invalid JSON").click();
-  await sees(page, "somebody else changed this key");
+  await sees(page, "this key has changed");
   assert.deepEqual([store.run(["get", "app"]), await button(page, "Save invalid JSON").count()], ["[3]", 0]);
-  await button(page, "Save anyway").click();
+  await button(page, "Overwrite").click();
   await sees(page, "2 bytes");
   assert.equal(store.run(["get", "app"]), "[2");
 });
 
-withStore("Save anyway asks before it replaces JSON with a typo", async (store) => {
+withStore("Overwrite asks before it replaces JSON with a typo", async (store) => {
   const page = await editing(store, "plain");
   store.run(["put", "app", "[3]"]);
   await submit(page, "[2]");
-  await sees(page, "somebody else changed this key");
-  await submit(page, "[2 3]", "Save anyway");
+  await sees(page, "this key has changed");
+  await submit(page, "[2 3]", "Overwrite");
   await sees(page, "invalid JSON at line 1, column 4.");
   await sees(page, /^\[3\]$/);
   await screenshot(page, "invalid-json-race");
@@ -134,4 +134,166 @@ withStore("Save and Delete look different from tabs and Cancel", async (store) =
   await button(page, "Edit").click();
   assert.equal(new Set([looks.tab, looks.other, looks.remove, await look("Save")]).size, 4);
   assert.equal(new Set([await look("Cancel"), looks.remove, await look("Save")]).size, 3);
+});
+
+for (const [layout, { viewport }] of Object.entries({ desktop: { viewport: { width: 1100, height: 400 } }, phone: PHONE })) {
+  withStore(`a double click never overwrites a change, and the conflict is in view (${layout})`, async (store) => {
+    const long = (word) => `${word}\n`.repeat(200);
+    const page = await editing(store, long("first"));
+    await page.setViewportSize(viewport);
+    await page.getByLabel("Value").fill("mine");
+    let target = button(page, "Save");
+    for (const other of ["second", "third", "fourth"]) {
+      store.run(["put", "app", long(other)]);
+      await target.hover();
+      const clicked = await target.boundingBox();
+      await page.mouse.down();
+      await page.mouse.up();
+      await sees(page, other);
+      await inView(page.getByRole("alert").filter({ hasText: "Nothing was written" }));
+      target = button(page, "Overwrite");
+      await inView(target);
+      const offered = await target.boundingBox();
+      assert.ok(offered.x > clicked.x + clicked.width || offered.x + offered.width < clicked.x, "the button is elsewhere");
+      await screenshot(page, `conflict-${layout}-${other}`);
+      // The page may have scrolled any button under the pointer.
+      for (const label of ["Overwrite", "Cancel"]) await button(page, label).dispatchEvent("click", { detail: 2 });
+      assert.equal(store.run(["get", "app"]), long(other));
+    }
+    await button(page, "Save").click();
+    await button(page, "Overwrite").click();
+    await sees(page, "4 bytes");
+    assert.deepEqual([store.run(["get", "app"]), page.errors], ["mine", []]);
+  });
+}
+
+withStore("a key that expires during an edit stays gone, unless the user asks for a permanent key", async (store) => {
+  const url = await store.serve("--write");
+  const page = await store.open(browser, url);
+  // The editor gets the key's first reading, however soon the key expires on a slow machine.
+  const { lease, modified_revision: revision } = JSON.parse(store.run(["put", "app", "first", "--ttl", "2s", "--json"]));
+  const json = { key: "app", text: "first", bytes: [], size: 5, created: `${revision}`, revision: `${revision}`, lease, remaining_ms: 2000 };
+  await page.route(/api\/value/, (route) => route.fulfill({ json }));
+  await page.goto(`${url}#keys?key=app`);
+  await button(page, "Edit").click();
+  await page.unrouteAll({ behavior: "wait" });
+  await until(() => store.run(["ls", "--keys"]) === "");
+  await submit(page, "second");
+  await sees(page, "this key has expired");
+  await screenshot(page, "expired");
+  await button(page, "Save").click();
+  await button(page, "Create permanent key").waitFor();
+  assert.equal(store.run(["ls", "--keys"]), "");
+  await button(page, "Create permanent key").click();
+  await sees(page, "6 bytes");
+  assert.deepEqual([store.run(["get", "app"]), page.errors], ["second", []]);
+});
+
+withStore("a conflict says when the other change has removed the TTL", async (store) => {
+  const page = await editing(store, "first", "--ttl", "1h");
+  store.run(["put", "app", "permanent"]);
+  await submit(page, "mine");
+  await sees(page, "The key no longer expires");
+});
+
+withStore("a reload asks before it drops an edit or the name of a new key", async (store) => {
+  const page = await editing(store, "first");
+  const asks = () => page.evaluate("!dispatchEvent(new Event('beforeunload', { cancelable: true }))");
+  assert.equal(await asks(), false);
+  await page.getByLabel("Value").fill("mine");
+  assert.equal(await asks(), true);
+  await answer(page, { click: () => page.evaluate("setTimeout(() => location.reload())") }, false);
+  assert.equal(await page.getByLabel("Value").inputValue(), "mine");
+  await button(page, "Save").click();
+  await sees(page, "4 bytes");
+  assert.equal(await asks(), false);
+  await button(page, "New key").click();
+  await page.getByLabel("Key", { exact: true }).fill("draft");
+  assert.equal(await asks(), true);
+  assert.equal(await answer(page, button(page, "app"), false), "Discard your edit?");
+});
+
+/** Passes the requests for values to the server, and drops the replies to those whose method is in the returned set. */
+async function loseReplies(page, ...methods) {
+  const lost = new Set(methods);
+  await page.route(/api\/value/, async (route) => {
+    if (!lost.has(route.request().method())) return route.continue();
+    await route.fetch();
+    return route.abort();
+  });
+  return lost;
+}
+
+withStore("a save whose reply is lost is confirmed by reading the key", async (store) => {
+  const page = await editing(store, "first");
+  await loseReplies(page, "PUT");
+  await submit(page, "second");
+  await sees(page, "revision 3");
+  assert.equal(store.run(["get", "app"]), "second");
+});
+
+withStore("a deletion reports a conflict, and no failure if only its reply is lost", async (store) => {
+  store.run(["put", "app", "first"]);
+  const page = await store.open(browser, `${await store.serve("--write")}#keys?key=app`);
+  const alerts = [];
+  page.on("dialog", (dialog) => {
+    if (dialog.type() === "alert") alerts.push(dialog.message());
+    else if (alerts.length === 0) store.run(["put", "app", "second"]);
+    dialog.accept();
+  });
+  await button(page, "Delete").click();
+  await until(() => alerts.length > 0);
+  await sees(page, /^second$/);
+  await loseReplies(page, "DELETE");
+  await button(page, "Delete").click();
+  await sees(page, "This key does not exist");
+  assert.deepEqual(alerts, ["Nothing was deleted: this key has changed since revision 2."]);
+});
+
+withStore("a save that cannot be confirmed says so, and is no conflict for the next one", async (store) => {
+  const page = await editing(store, "first");
+  const lost = await loseReplies(page, "PUT", "GET");
+  await submit(page, "second");
+  await sees(page, "may or may not have been saved");
+  await screenshot(page, "lost-reply");
+  lost.clear();
+  await submit(page, "the third");
+  await sees(page, "9 bytes");
+  assert.deepEqual([store.run(["get", "app"]), page.errors], ["the third", []]);
+});
+
+withStore("a lost reply to a read or to another write is explained", async (store) => {
+  store.run(["put", "app", "first"]);
+  store.run(["queue", "put", "mail", "hello"]);
+  const page = await store.open(browser, `${await store.serve("--write")}#queues`);
+  await page.getByTitle("The waiting jobs").click();
+  await button(page, "Cancel").waitFor();
+  await page.route(/api\/(jobs\?.*id=|value)/, (route) => route.abort());
+  page.on("dialog", (dialog) => dialog.accept());
+  const alerted = page.waitForEvent("dialog", (dialog) => dialog.type() === "alert");
+  await button(page, "Cancel").click();
+  assert.match((await alerted).message(), /may or may not have been made/);
+  await page.goto(page.url().replace("#queues", "#keys?key=app"));
+  await sees(page, "kvdb ui did not reply");
+});
+
+withStore("a backslash in a new key is not mistaken for an escape, and the title is the stored name", async (store) => {
+  const page = await store.open(browser, await store.serve("--write"));
+  const create = async (key) => {
+    await page.getByLabel("Key", { exact: true }).fill(key);
+    await button(page, "Save").click();
+  };
+  await button(page, "New key").click();
+  await create(String.raw`build\x64\out`);
+  await sees(page, String.raw`type build\x5cx64\out`);
+  await screenshot(page, "backslash");
+  assert.equal(store.run(["ls", "--keys"]), "");
+  await create(String.raw`caf\xc3\xa9`);
+  await page.getByRole("heading", { name: "café" }).waitFor();
+  await page.locator("#tree [aria-current=true]").getByText("café").waitFor();
+
+  await page.goto(page.url().replace(/key=.*/, String.raw`key=\x63af\xc3\xa9`));
+  store.run(["put", "café", "changed"]);
+  await sees(page, /^changed$/);
+  await page.waitForURL(/key=caf%C3%A9$/);
 });

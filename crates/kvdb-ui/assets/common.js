@@ -47,17 +47,6 @@ export const button = (label, onclick, more) => element("button", { id: `button:
 /** @param {string} task What a page with `--write` can do. */
 export const readOnly = (task) => dim(`This page is read-only. To ${task}, run `, name("kvdb ui --write"), ".");
 
-/**
- * Replaces the content of an element. The focus moves to the new element with the same id.
- * @param {HTMLElement} parent
- * @param {...(Node | false | null | undefined)} children
- */
-export function show(parent, ...children) {
-  const focused = parent.contains(document.activeElement) && document.activeElement.id;
-  parent.replaceChildren(...children.filter(Boolean));
-  if (focused) byId(focused)?.focus({ preventScroll: true });
-}
-
 /** The properties of elements that are not attributes. */
 const PROPERTIES = ["onclick", "since", "at"];
 

@@ -1,6 +1,6 @@
 // The frame of the page: its views, the state of the store, and the loop that waits for changes.
 
-import { byId, call, element, name, sleep, visible } from "./common.js";
+import { byId, call, element, name, patch, sleep, visible } from "./common.js";
 import * as locks from "./locks.js";
 import * as members from "./members.js";
 import * as queues from "./queues.js";
@@ -20,10 +20,7 @@ function showView() {
     byId(`view-${viewOf(link)}`).hidden = link !== current;
   }
   const key = new URLSearchParams(location.hash.replace(/^[^?]*/, "")).get("key") || undefined;
-  if (current === links[0] && key !== value.chosen()) {
-    value.choose(key, "replaceState");
-    tree.reveal(value.chosen() ?? "");
-  }
+  if (current === links[0] && key !== value.chosen()) value.choose(key, "replaceState");
   [locks, queues, members].forEach((view) => view.showView());
 }
 
@@ -32,8 +29,10 @@ function showView() {
  * @param {string} [problem]
  */
 function showState(state, problem) {
-  Object.assign(byId("state"), { textContent: state, className: `badge ${problem ? "bad" : "good"}` });
-  Object.assign(byId("problem"), { textContent: visible(problem ?? ""), hidden: !problem });
+  byId("state").className = `badge ${problem ? "bad" : "good"}`;
+  patch(byId("state"), new Text(state));
+  byId("problem").hidden = !problem;
+  patch(byId("problem"), new Text(visible(problem ?? "")));
 }
 
 /** @param {{ event: string, key?: string, revision?: string }[]} changes */
@@ -74,7 +73,7 @@ async function follow() {
       await sleep(entries.length > 20 ? 1000 : 100);
     } catch (error) {
       if (hidden.signal.aborted) continue;
-      showState("disconnected", error.status ? error.message : "The command kvdb ui has ended. Start it again, and open its new address.");
+      showState("disconnected", error.status ? error.message : "kvdb ui does not reply. If it has ended, start it again and open its new address.");
       after = undefined;
       await sleep(2000);
     } finally {

@@ -1,9 +1,12 @@
 // The key tree and the search.
 
-import { byId, call, dim, element, name, oneAtATime, problem, show } from "./common.js";
-import { choose, chosen } from "./value.js";
+import { byId, call, dim, element, endOfClick, name, oneAtATime, patch, problem } from "./common.js";
+import { choose, chosen, onChoice } from "./value.js";
 
-/** @typedef {{ pages: number, isStale: boolean, keys?: string[], next?: string, error?: string }} Listing */
+/**
+ * `distant` is the entry that leads to the revealed key, if it lies beyond the pages that have been read.
+ * @typedef {{ pages: number, isStale: boolean, keys?: string[], next?: string, distant?: string, error?: string }} Listing
+ */
 
 /** @returns {Listing} */
 const unread = () => ({ pages: 1, isStale: true });
@@ -11,6 +14,25 @@ const unread = () => ({ pages: 1, isStale: true });
 /** The open directories by name. A search replaces the whole domain, which is "". */
 let open = new Map([["", unread()]]);
 let search;
+/** The last key that was chosen outside the tree, by a link or by creating it. */
+let revealed;
+/** Scrolls to what the user has last opened. It runs after each drawing until it finds that entry and returns true. */
+let pendingScroll;
+
+/** @param {string} key */
+const matchesSearch = (key) => key.toLowerCase().includes(search.toLowerCase());
+
+/**
+ * Returns the entry of a directory that is this key or contains it, if there can be one.
+ * @param {string} directory
+ * @param {string} key
+ */
+function entryOf(directory, key) {
+  if (search) return matchesSearch(key) ? key : undefined;
+  if (!key.startsWith(directory)) return undefined;
+  const slash = key.indexOf("/", directory.length);
+  return slash < 0 ? key : key.slice(0, slash + 1);
+}
 
 /**
  * Reads the pages of a listing that the user has asked for.
@@ -27,7 +49,10 @@ async function read(directory, listing) {
       keys.push(...reply.keys);
       from = reply.next;
     }
-    Object.assign(listing, { keys, next: from, error: undefined });
+    // One request finds the revealed key, however many pages lie before it.
+    const wanted = from !== null && revealed && entryOf(directory, revealed);
+    const isDistant = wanted && !keys.includes(wanted) && (await call("keys", { directory, from: wanted, search })).keys[0] === wanted;
+    Object.assign(listing, { keys, next: from, distant: isDistant ? wanted : undefined, error: undefined });
   } catch (error) {
     listing.error = error.message;
   }
@@ -35,6 +60,7 @@ async function read(directory, listing) {
 
 const refresh = oneAtATime(async () => {
   await Promise.all([...open].filter(([, listing]) => listing.isStale).map(([directory, listing]) => read(directory, listing)));
+  await endOfClick(byId("tree"));
   draw();
 }, 100);
 
@@ -42,20 +68,44 @@ const refresh = oneAtATime(async () => {
 function toggle(directory) {
   if (open.has(directory)) open = new Map([...open].filter(([other]) => !other.startsWith(directory)));
   else open.set(directory, unread());
+  pendingScroll = () => {
+    const first = byId(`directory:${directory}`)?.parentElement.querySelector(":scope > ul button");
+    first?.scrollIntoView({ block: "nearest" });
+    return Boolean(first);
+  };
   draw();
   refresh();
 }
 
-/**
- * Opens the directories above a key.
- * @param {string} key
- */
-export function reveal(key) {
-  const above = search ? [] : [...key.matchAll(/\//g)].map(({ index }) => key.slice(0, index + 1));
-  above.filter((directory) => !open.has(directory)).forEach((directory) => open.set(directory, unread()));
-  draw();
-  refresh();
+/** Scrolls only the tree, because a narrow window scrolls to the value. Returns whether the chosen key is listed. */
+function scrollToChosen() {
+  const row = byId(`key:${chosen()}`)?.getBoundingClientRect();
+  const frame = byId("tree").getBoundingClientRect();
+  if (row && (row.bottom <= frame.top || row.bottom > frame.bottom + row.height / 2)) byId("tree").scrollTop += row.top - frame.top - frame.height / 2;
+  return Boolean(row);
 }
+
+/** Opens the directories above the chosen key, and scrolls to it. */
+function reveal() {
+  const key = chosen();
+  pendingScroll = key ? scrollToChosen : undefined;
+  if (key && !byId(`key:${key}`)) {
+    revealed = key;
+    if (search && !matchesSearch(key)) {
+      byId("search").value = "";
+      find();
+    }
+    const above = search ? [] : [...key.matchAll(/\//g)].map(({ index }) => key.slice(0, index + 1));
+    for (const directory of ["", ...above]) {
+      if (open.has(directory)) open.get(directory).isStale = true;
+      else open.set(directory, unread());
+    }
+    refresh();
+  }
+  draw();
+}
+
+onChoice(reveal);
 
 /**
  * @param {string} directory
@@ -65,9 +115,9 @@ function entry(directory, key) {
   const isDirectory = !search && key !== directory && key.endsWith("/");
   const properties = isDirectory
     ? { id: `directory:${key}`, ariaExpanded: open.has(key), onclick: () => toggle(key) }
-    : { id: `key:${key}`, ariaCurrent: key === chosen(), onclick: () => { choose(key); draw(); } };
+    : { id: `key:${key}`, ariaCurrent: key === chosen(), onclick: () => choose(key) };
   const button = element("button", { className: "name", ...properties }, key.slice(directory.length) || "(this key)");
-  return element("li", {}, button, isDirectory && open.has(key) && list(key));
+  return element("li", { key: properties.id }, button, isDirectory && open.has(key) && list(key));
 }
 
 /** @param {string} directory */
@@ -82,13 +132,15 @@ function list(directory) {
     Object.assign(listing, { pages: listing.pages + 1, isStale: true });
     refresh();
   };
-  const more = listing.next && element("li", {}, element("button", { id: `more:${directory}`, className: "more", onclick }, "Show more"));
+  const more = listing.next && element("li", { key: "more" }, element("button", { id: `more:${directory}`, className: "more", onclick }, "Show more"));
   const failed = listing.error && element("li", {}, problem(listing.error));
-  return element("ul", {}, failed, ...listing.keys.map((key) => entry(directory, key)), more);
+  const distant = listing.distant && entry(directory, listing.distant);
+  return element("ul", {}, failed, ...listing.keys.map((key) => entry(directory, key)), more, distant);
 }
 
 function draw() {
-  show(byId("tree"), list(""));
+  patch(byId("tree"), list(""));
+  if (pendingScroll?.()) pendingScroll = undefined;
 }
 
 /**
@@ -99,9 +151,8 @@ export function update(changes) {
   for (const [directory, listing] of open) {
     const matters = ({ event, key }) => {
       if (!key) return event === "reload";
-      if (search ? !key.toLowerCase().includes(search.toLowerCase()) : !key.startsWith(directory)) return false;
-      const slash = search ? -1 : key.indexOf("/", directory.length);
-      return event !== "put" || !listing.keys?.includes(slash < 0 ? key : key.slice(0, slash + 1));
+      const changed = entryOf(directory, key);
+      return changed !== undefined && (event !== "put" || !listing.keys?.includes(changed));
     };
     listing.isStale ||= changes.some(matters);
   }

@@ -18,6 +18,7 @@ mod access;
 mod browse;
 mod changes;
 mod coordination;
+mod history;
 mod page;
 mod queues;
 mod reply;

@@ -16,7 +16,7 @@ use tokio::net::TcpListener;
 
 use crate::access::{self, Access};
 use crate::changes::{self, Changes};
-use crate::{browse, coordination, queues, values};
+use crate::{browse, coordination, history, queues, values};
 
 /// The path, the type and the content of each built-in file.
 const ASSETS: &[(&str, &str, &str)] = &[
@@ -27,6 +27,8 @@ const ASSETS: &[(&str, &str, &str)] = &[
     ("json.js", "text/javascript", include_str!("../assets/json.js")),
     ("tree.js", "text/javascript", include_str!("../assets/tree.js")),
     ("value.js", "text/javascript", include_str!("../assets/value.js")),
+    ("editor.js", "text/javascript", include_str!("../assets/editor.js")),
+    ("history.js", "text/javascript", include_str!("../assets/history.js")),
     ("tables.js", "text/javascript", include_str!("../assets/tables.js")),
     ("locks.js", "text/javascript", include_str!("../assets/locks.js")),
     ("queues.js", "text/javascript", include_str!("../assets/queues.js")),
@@ -96,7 +98,7 @@ impl Page {
             .route(&path("api/changes"), get(changes::next))
             .route(&path("api/keys"), get(browse::keys))
             .route(&path("api/value"), get(values::read).put(values::write).delete(values::delete))
-            .route(&path("api/history"), get(values::history))
+            .route(&path("api/history"), get(history::read))
             .route(&path("api/locks"), get(coordination::locks).delete(coordination::break_lock))
             .route(&path("api/domains"), get(coordination::lock_domains))
             .route(&path("api/queues"), get(queues::names))

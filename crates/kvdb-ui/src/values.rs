@@ -1,13 +1,13 @@
-//! The value of a key, its history, and edits.
+//! The value of a key, and edits.
 
 use std::time::Duration;
 
 use axum::Json;
 use axum::extract::{Query, State};
+use kvdb::key_text::escape;
 use kvdb::prelude::*;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use similar::TextDiff;
 
 use crate::page::Shared;
 use crate::reply::{Name, Named, Reply};
@@ -16,13 +16,11 @@ use crate::reply::{Name, Named, Reply};
 pub(crate) const TEXT_BYTES: usize = 1 << 20;
 const RAW_BYTES: usize = 16 << 10;
 
-/// How many changes the history shows.
-const CHANGES: usize = 50;
-
 /// How long a key's page waits for its lease, whose reply lists all of the lease's keys.
 const LEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
-fn text_of(pair: &KvPair) -> Option<&str> {
+/// Returns the value if the page shows it as text.
+pub(crate) fn text_of(pair: &KvPair) -> Option<&str> {
     pair.text().filter(|text| text.len() <= TEXT_BYTES)
 }
 
@@ -30,7 +28,9 @@ fn text_of(pair: &KvPair) -> Option<&str> {
 pub(crate) async fn read(State(app): Shared, Query(Named { key }): Query<Named>) -> Reply {
     let Some(pair) = app.kv.get(&key.0).await? else { return Ok(Json(Value::Null)) };
     Ok(Json(json!({
+        "key": escape(&pair.key),
         "text": text_of(&pair),
+        "too_large": pair.value.len() > TEXT_BYTES,
         "bytes": pair.value.get(..RAW_BYTES).unwrap_or(&pair.value),
         "size": pair.value.len(),
         "created": pair.created_index.to_string(),
@@ -54,6 +54,7 @@ pub(crate) struct Shown {
     revision: Option<u64>,
 }
 
+/// Writes a value, and returns the key as it is stored, which can differ from how it was typed.
 pub(crate) async fn write(
     State(app): Shared,
     Query(Shown { key, revision }): Query<Shown>,
@@ -65,43 +66,17 @@ pub(crate) async fn write(
         None => put.if_absent(),
     };
     // Keep the lease, so that the key still expires with its owner.
-    if let Some(lease) = app.kv.get(&key.0).await?.and_then(|old| old.lease) {
+    if revision.is_some()
+        && let Some(lease) = app.kv.get(&key.0).await?.and_then(|old| old.lease)
+    {
         put = put.lease(&lease);
     }
-    Ok(Json(json!({ "revision": put.await?.modified_index.to_string() })))
+    let pair = put.await?;
+    Ok(Json(json!({ "key": escape(&pair.key), "revision": pair.modified_index.to_string() })))
 }
 
 pub(crate) async fn delete(State(app): Shared, Query(Shown { key, revision }): Query<Shown>) -> Reply {
     let revision = revision.ok_or_else(|| Error::invalid("a deletion needs the revision of the key"))?;
     app.kv.delete(&key.0).if_revision(revision).await?;
     Ok(Json(Value::Null))
-}
-
-/// Returns the most recent changes, newest first. Each includes a line diff against the previous value.
-pub(crate) async fn history(State(app): Shared, Query(Named { key }): Query<Named>) -> Reply {
-    let events = kvdb::recipes::history(&app.kv, &key.0).await?.events;
-    let text = |event: &Event| match event {
-        Event::Put(pair) => text_of(pair).map(str::to_owned),
-        _ => Some(String::new()),
-    };
-    let change = |(at, event): (usize, &Event)| {
-        let before = at.checked_sub(1).and_then(|at| events.get(at)).and_then(text).unwrap_or_default();
-        let kind = match event {
-            Event::Put(_) => "put",
-            Event::Expire(_) => "expire",
-            _ => "delete",
-        };
-        let revision = event.pair().map(|pair| pair.modified_index.to_string());
-        json!({ "event": kind, "revision": revision, "lines": text(event).map(|after| differences(&before, &after)) })
-    };
-    Ok(Json(events.iter().enumerate().rev().take(CHANGES).map(change).collect()))
-}
-
-/// Returns the changed lines with two lines of context, each as its diff sign and its text.
-/// A line keeps its line break, because that can be what has changed.
-fn differences(before: &str, after: &str) -> Vec<(String, String)> {
-    let diff = TextDiff::configure().timeout(Duration::from_millis(50)).diff_lines(before, after);
-    let groups = diff.grouped_ops(2);
-    let lines = groups.iter().flatten().flat_map(|op| diff.iter_changes(op));
-    lines.map(|line| (line.tag().to_string(), line.value().to_owned())).collect()
 }
