@@ -25,6 +25,7 @@ pub mod portworx;
 pub mod prelude;
 mod uri;
 mod uri_hints;
+mod uri_typos;
 
 pub use config::StoreConfig;
 pub use connect::{Version, connect, connect_with, new, version, version_at};

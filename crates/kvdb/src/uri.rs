@@ -9,7 +9,7 @@ use kvdb_core::registry::{Conventions, UriPath, UriScheme};
 use kvdb_core::{Error, ErrorKind, Options, Result};
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
-use crate::{linked, uri_hints};
+use crate::{linked, uri_hints, uri_typos};
 
 /// A parsed store URI. Its `Debug` and `Display` output omits the options, because they may contain secrets.
 ///
@@ -42,6 +42,9 @@ impl StoreUri {
     ///
     /// The scheme is case-insensitive, and whitespace around the URI is ignored. Percent-encoded bytes are decoded
     /// everywhere except in the scheme and the hosts.
+    ///
+    /// So that a typo cannot select another domain, whitespace, quotes, backticks, `#`, `;`, `$`, commas and `&NAME=` must
+    /// be percent-encoded in a domain. A file's path can contain all of these, except `&NAME=` with an option's name.
     ///
     /// On Windows, a file's path can also be written as in `redb:C:\app.redb`, `redb:///C:/app.redb` or
     /// `redb:\\?\C:\app.redb`.
@@ -96,6 +99,11 @@ impl StoreUri {
         let mut shown = place.rsplit('@').take(1).chain([path]).filter(|_| !uri.is_file());
         if shown.any(has_secret_option) || query.split('&').any(shows_secret) {
             return Err(invalid("a store URI has a password or token out of place. Write `?name=value&name=value`"));
+        }
+        if !uri.name.is_empty() {
+            uri_typos::check_name(place, &conventions)?;
+        } else if uri.is_namespace(uri.path_option()) {
+            uri_typos::check_namespace(uri.path_option(), path)?;
         }
         uri.read_query(query)?;
         if let Some(UriScheme::Flag { name, option }) = further
@@ -178,12 +186,25 @@ impl StoreUri {
         }
     }
 
+    /// Returns whether the option selects a separate set of keys.
+    fn is_namespace(&self, option: &str) -> bool {
+        option == "domain" || self.conventions.namespace_options.contains(&option)
+    }
+
+    fn encode_value(&self, option: &str, value: &str) -> String {
+        if self.is_namespace(option) { encode_namespace(value) } else { encode(value) }
+    }
+
     fn read_query(&mut self, query: &str) -> Result<()> {
         for pair in query.split('&').filter(|pair| !pair.is_empty()) {
             let (name, value) = pair
                 .split_once('=')
                 .ok_or_else(|| invalid("an option of a store URI is written `name=value`; one of them has no `=`"))?;
-            self.add_option(&decode(name)?, decode(value)?)?;
+            let name = decode(name)?;
+            if self.is_namespace(&name) {
+                uri_typos::check_namespace(&name, value)?;
+            }
+            self.add_option(&name, decode(value)?)?;
         }
         Ok(())
     }
@@ -228,6 +249,12 @@ impl StoreUri {
     #[must_use]
     pub fn option(&self, name: &str) -> Option<&str> {
         self.options.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
+    }
+
+    /// Returns all options, including the username, the password and the path after the hosts.
+    #[must_use]
+    pub fn options(&self) -> Options {
+        self.options_over(Options::new())
     }
 
     /// Sets an option, replacing any previous value.
@@ -282,7 +309,8 @@ impl StoreUri {
     pub fn reveal(&self) -> String {
         let in_path = |name: &str| !self.hosts.is_empty() && name == self.path_option();
         let options = self.options.iter().filter(|(name, text)| !in_path(name) || text.is_empty() || has_login(text));
-        let query: Vec<String> = options.map(|(name, value)| format!("{}={}", encode(name), encode(value))).collect();
+        let query: Vec<String> =
+            options.map(|(name, value)| format!("{}={}", encode(name), self.encode_value(name, value))).collect();
         format!("{self}{}{}", if query.is_empty() { "" } else { "?" }, query.join("&"))
     }
 
@@ -305,7 +333,9 @@ impl fmt::Display for StoreUri {
         }
         write!(f, "://{}", self.hosts.join(","))?;
         match self.option(self.path_option()) {
-            Some(path) if !path.is_empty() && !has_login(path) => write!(f, "/{}", encode(path)),
+            Some(path) if !path.is_empty() && !has_login(path) => {
+                write!(f, "/{}", self.encode_value(self.path_option(), path))
+            }
             _ => Ok(()),
         }
     }
@@ -369,7 +399,7 @@ fn is_scheme(text: &str) -> bool {
 }
 
 /// Decodes percent-encoded bytes.
-fn decode(text: &str) -> Result<String> {
+pub(crate) fn decode(text: &str) -> Result<String> {
     // The decoder would keep a `%` that begins no escape.
     let is_escape = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
     if !text.split('%').skip(1).all(is_escape) {
@@ -381,9 +411,18 @@ fn decode(text: &str) -> Result<String> {
 
 /// Percent-encodes what has a meaning in a URI or cannot be seen.
 fn encode(text: &str) -> String {
+    encode_also(text, |_| false)
+}
+
+/// Percent-encodes a domain, so that it is not taken for a typo.
+pub(crate) fn encode_namespace(text: &str) -> String {
+    encode_also(text, uri_typos::is_stray)
+}
+
+fn encode_also(text: &str, is_special: fn(char) -> bool) -> String {
     let mut encoded = String::with_capacity(text.len());
     for char in text.chars() {
-        if char.is_control() || char.is_whitespace() || "%?&=@".contains(char) {
+        if char.is_control() || char.is_whitespace() || "%?&=@".contains(char) || is_special(char) {
             encoded.extend(utf8_percent_encode(char.encode_utf8(&mut [0; 4]), NON_ALPHANUMERIC));
         } else {
             encoded.push(char);

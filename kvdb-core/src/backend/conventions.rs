@@ -79,8 +79,14 @@ pub struct Conventions {
     pub command_options: &'static [(&'static str, &'static str)],
     /// Options whose values are file paths, in addition to those whose names end in `_file`.
     pub file_options: &'static [&'static str],
-    /// The option and value that make other programs' data visible, if the store hides that data by default.
-    pub foreign_data: Option<(&'static str, &'static str)>,
+    /// Options that select a separate set of keys, in addition to `domain`. A URI must percent-encode the characters in
+    /// their values that usually come from a typo.
+    pub namespace_options: &'static [&'static str],
+    /// Returns the names of the store's own options. A URI is rejected if one of them follows a file's path after `&`
+    /// instead of `?`.
+    pub option_names: fn() -> &'static [&'static str],
+    /// The option that makes other programs' data visible, if the store hides that data by default.
+    pub foreign_data: Option<ForeignDataOption>,
     /// URI schemes that are accepted in addition to the backend's names.
     pub schemes: &'static [UriScheme],
     /// Whether `word` in `scheme://word@host` can be a password. If so, URIs with `@` in their path are rejected.
@@ -90,6 +96,17 @@ pub struct Conventions {
     pub transport_path: Option<(&'static str, &'static str)>,
     /// How to make room for a new store in place of a damaged one, if the backend can do that.
     pub salvage: Option<Salvage>,
+}
+
+/// An option that decides whether a store shows the data of other programs.
+#[derive(Clone, Copy, Debug)]
+pub struct ForeignDataOption {
+    /// The option's name.
+    pub name: &'static str,
+    /// The value that shows the data.
+    pub shows: &'static str,
+    /// The default value, which hides it.
+    pub hides: &'static str,
 }
 
 /// How a backend recognizes a damaged store, and moves its remains out of the way.
@@ -117,6 +134,8 @@ impl Conventions {
             examples: &[],
             command_options: &[],
             file_options: &[],
+            namespace_options: &[],
+            option_names: || &[],
             foreign_data: None,
             schemes: &[],
             password_alone: false,
@@ -161,10 +180,22 @@ impl Conventions {
         Self { file_options, ..self }
     }
 
+    /// Sets [`Conventions::namespace_options`].
+    #[must_use]
+    pub const fn with_namespace_options(self, namespace_options: &'static [&'static str]) -> Self {
+        Self { namespace_options, ..self }
+    }
+
+    /// Sets [`Conventions::option_names`].
+    #[must_use]
+    pub const fn with_option_names(self, option_names: fn() -> &'static [&'static str]) -> Self {
+        Self { option_names, ..self }
+    }
+
     /// Sets [`Conventions::foreign_data`].
     #[must_use]
-    pub const fn with_foreign_data(self, option: &'static str, value: &'static str) -> Self {
-        Self { foreign_data: Some((option, value)), ..self }
+    pub const fn with_foreign_data(self, option: ForeignDataOption) -> Self {
+        Self { foreign_data: Some(option), ..self }
     }
 
     /// Sets [`Conventions::schemes`].

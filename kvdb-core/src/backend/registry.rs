@@ -5,7 +5,9 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::{Arc, RwLock};
 
-pub use super::conventions::{Conventions, Environment, ReadEnvironment, Salvage, UriPath, UriScheme};
+pub use super::conventions::{
+    Conventions, Environment, ForeignDataOption, ReadEnvironment, Salvage, UriPath, UriScheme,
+};
 use crate::types::present_runtime;
 use crate::{Backend, Capabilities, Error, ErrorKind, Limits, Options, Result};
 

@@ -51,6 +51,12 @@ pub fn is_secret(name: &str) -> bool {
     name.ends_with("password") || name.ends_with("token")
 }
 
+/// Returns `true` if every store accepts the option.
+#[must_use]
+pub fn is_common(name: &str) -> bool {
+    COMMON.contains(&name) || name == "batch"
+}
+
 /// Returns the option names that the configuration struct `T` accepts.
 #[must_use]
 pub fn names<T: DeserializeOwned>() -> &'static [&'static str] {
@@ -340,6 +346,11 @@ impl Options {
     pub fn without(mut self, name: &str) -> Self {
         self.map.remove(name);
         self
+    }
+
+    /// Returns the name and value of each option, including secrets.
+    pub fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.map.iter().map(|(name, value)| (name.as_str(), value.as_str()))
     }
 
     /// Removes options that a backend accepts but handles outside its configuration struct.

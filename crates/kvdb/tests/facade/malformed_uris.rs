@@ -1,7 +1,7 @@
 //! Tests that the error for a malformed URI suggests a fix and never contains the password. A malformed URI could name
 //! any host, so the tests only open `mem`.
 
-use kvdb::{StoreConfig, StoreUri};
+use kvdb::{ErrorKind, StoreConfig, StoreUri};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
@@ -99,7 +99,7 @@ fn the_error_has_the_cure() {
 fn odd_but_valid_uris_keep_their_meaning() {
     for (text, option, value) in [
         ("mem://h/a:b@c", "domain", "a:b@c"),
-        ("mem://h/a=b # c", "domain", "a=b # c"),
+        ("mem://h/a=b%20%23%20c", "domain", "a=b # c"),
         ("mem://h/token%3D1", "domain", "token=1"),
         ("mem://me:token=1@h", "password", "token=1"),
         ("mem://h:1?password=token=@1", "password", "token=@1"),
@@ -125,4 +125,41 @@ async fn a_uri_in_the_place_of_a_name_is_not_repeated() {
         kvdb::new("postgres://app:hunter2@127.0.0.1:1/db", "", &[""; 0], kvdb::Options::new()).await.unwrap_err();
     assert_eq!(error, kvdb::ErrorKind::UnknownBackend);
     assert!(error.to_string().contains("`kvdb::connect`") && !format!("{error:?}").contains("hunter2"), "{error:?}");
+}
+
+#[test]
+fn a_typo_cannot_select_another_domain_and_the_error_shows_how_to_mean_it() {
+    for start in
+        ["etcd://h/", "zk://h1/", "consul://h/", "postgres://h/db?domain=", "redis://h?prefix=", "redb:a?domain="]
+    {
+        let option = if start.contains("prefix") { "prefix" } else { "domain" };
+        let names =
+            ["app,h2/app", "app # live", "app#1", "app\"", "app'", "app`", "app;", "${APP}", "app\u{a0}1", "app”"];
+        let misplaced_option = start.ends_with('/').then_some("app&timeout=5s");
+        for name in names.into_iter().chain(misplaced_option) {
+            let error = StoreUri::parse(&format!("{start}{name}")).unwrap_err();
+            assert_eq!(*error.kind(), ErrorKind::InvalidConfig, "{start}{name}");
+            let encoded = error.message().rsplit('`').nth(1).unwrap();
+            let meant = StoreUri::parse(&format!("{start}{encoded}")).unwrap();
+            assert_eq!(meant.option(option), Some(name), "{error}");
+            assert_eq!(StoreUri::parse(&meant.reveal()).unwrap().option(option), Some(name));
+        }
+    }
+    assert_eq!(StoreUri::parse("etcd://h/r&d/a=b").unwrap_err().kind(), &ErrorKind::InvalidConfig);
+    assert_eq!(StoreUri::parse("etcd://h/r&d").unwrap().option("domain"), Some("r&d"));
+    let error = StoreUri::parse("zk://h1/app,me:hunter2@h2/app").unwrap_err();
+    assert!(!error.to_string().contains("hunter2"), "{error}");
+}
+
+#[test]
+fn a_path_can_have_any_character_but_no_misplaced_option() {
+    for path in ["my file #1.redb", "it's;$,`\".redb", "r&d=1.redb"] {
+        let uri = StoreUri::parse(&format!("redb:{path}")).unwrap();
+        assert_eq!(StoreUri::parse(&uri.reveal()).unwrap().endpoints(), [path]);
+    }
+    for option in ["domain", "timeout", "shared", "history_revisions"] {
+        let error = StoreUri::parse(&format!("redb:app.redb&{option}=1")).unwrap_err();
+        assert!(error.message().contains(&format!("%26{option}=")), "{error}");
+        assert!(StoreUri::parse(&format!("redb:app.redb%26{option}=1")).is_ok());
+    }
 }
