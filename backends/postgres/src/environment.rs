@@ -5,7 +5,6 @@
 
 use std::path::{Path, PathBuf};
 
-use kvdb_core::internal::text;
 use kvdb_core::registry::Environment;
 use kvdb_core::{Options, Result, Secret};
 use kvdb_net::{TlsOptions, invalid};
@@ -194,10 +193,15 @@ impl<'a> Settings<'a> {
         // Each build of libpq has its own default directory. kvdb uses the directory of Debian's build.
         let shared = Path::new(environment.get("PGSYSCONFDIR").unwrap_or("/etc/postgresql-common"));
         for file in own.into_iter().chain([shared.join("pg_service.conf")]) {
-            let Ok(bytes) = std::fs::read(&file) else { continue };
-            let services = text::decode(&bytes)
-                .map_err(|error| invalid(format!("{}: {error}, or unset PGSERVICE", file.display())))?;
-            if let Some(service) = service(&services, name) {
+            // The file can hold passwords.
+            let services = match std::fs::File::open(&file).and_then(Secret::from_reader) {
+                Ok(services) => services,
+                Err(error) if error.kind() == std::io::ErrorKind::InvalidData => {
+                    return Err(invalid(format!("{}: {error}, or unset PGSERVICE", file.display())));
+                }
+                Err(_) => continue,
+            };
+            if let Some(service) = service(services.reveal(), name) {
                 return Ok(Self { environment, service });
             }
         }

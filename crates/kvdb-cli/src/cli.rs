@@ -10,8 +10,8 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{CommandFactory as _, FromArgMatches as _, Parser};
 
-use crate::arguments;
 use crate::commands::{Command, GROUPS};
+use crate::{arguments, misplaced_uri};
 
 const AFTER_HELP: &str = "\
 Examples:
@@ -117,6 +117,7 @@ pub(crate) fn parse(arguments: &[OsString]) -> Result<Cli, clap::Error> {
     let mut command = if help == Some(&"-h") { without_after_help(command()) } else { command() };
     let matches = command.try_get_matches_from_mut(arguments).map_err(|error| explain(error, &command, &words))?;
     let cli = Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command))?;
+    misplaced_uri::check(&command, &matches, matches!(cli.command, Command::Diff(_) | Command::Mirror(_)))?;
     Ok(Cli { store_is_argument: matches.value_source("store") == Some(ValueSource::CommandLine), ..cli })
 }
 

@@ -17,6 +17,7 @@ const ADVICE: &[[&str; 2]] = &[
     ["use put or update", "`kvdb put` without --create overwrites it"],
     ["update; create it,", "update; create it with a plain `kvdb put`,"],
     ["`delete_tree` or ", ""],
+    [", or watch with on_gap(Resync)", ""],
 ];
 
 /// Why a command ended without success.

@@ -61,6 +61,9 @@ pub fn check_arguments(arguments: &[OsString]) -> Result<(), clap::Error> {
 }
 
 fn execute(cli: Cli, hint: Arc<OnceLock<String>>) -> Result<(), Failure> {
+    if cli.domain.as_ref().is_some_and(|domain| domain.trim().is_empty()) {
+        return Err(Failure::Usage("--domain is empty: name a domain, or leave the option out".to_owned()));
+    }
     // Use two threads, so that keep-alives continue while one thread is blocked on a terminal or a child process.
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
@@ -105,7 +108,7 @@ fn store(cli: &Cli) -> Result<Option<String>, Failure> {
         Some(_) if cli.store_is_argument => {
             refuse("--store is empty: name a store, or leave the option out to use ./kvdb.redb")
         }
-        Some(_) if cli.command.coordinates() => {
+        Some(_) if cli.command.uses_store() => {
             refuse("KVDB_URL is empty: name a store, or unset it to use ./kvdb.redb")
         }
         _ => Ok(None),

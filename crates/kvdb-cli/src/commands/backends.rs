@@ -27,6 +27,8 @@ pub(crate) struct Backends {
 }
 
 impl Run for Backends {
+    const USES_STORE: bool = false;
+
     async fn run(self, context: Context) -> Result<(), Failure> {
         let backends = kvdb::backends();
         if context.out.is_json() {

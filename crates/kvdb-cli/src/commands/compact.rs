@@ -1,6 +1,6 @@
 use clap::Args;
-use kvdb::ListOptions;
 use kvdb::prelude::*;
+use kvdb::{Capabilities, ListOptions};
 use serde_json::json;
 
 use super::Run;
@@ -15,19 +15,27 @@ Examples:
   kvdb compact         keep only the current values
   kvdb compact 1200    keep the history since revision 1200
 
-Older revisions can no longer be read, and watches cannot start there. Current keys and values stay. On etcd this also \
-affects other domains and programs, because the whole cluster has one history. A file shrinks if its data then takes less \
-than half of it.")]
+Older revisions can no longer be read, and watches cannot start there. Current keys and values stay. All domains share one \
+history, and on etcd so do other programs. A file shrinks if its data then takes less than half of it.")]
 pub(crate) struct Compact {
     /// The oldest revision to keep [default: the current one]
     #[arg(value_parser = arguments::revision)]
     revision: Option<u64>,
+    /// Compact although a domain is set, which deletes the history of every domain
+    #[arg(long)]
+    whole_store: bool,
 }
 
 impl Run for Compact {
     async fn run(self, context: Context) -> Result<(), Failure> {
         context
             .with_store(async |kv, out| {
+                let has_domain = !kv.info().domain.is_empty();
+                if has_domain && !self.whole_store && kv.capabilities().contains(Capabilities::COMPACT) {
+                    let message = "all domains share one history, so this would also delete that of the others; add \
+                                   --whole-store to do it";
+                    return Err(Failure::Usage(message.to_owned()));
+                }
                 let revision = match self.revision {
                     Some(revision) => Revision::new(revision),
                     None => current_revision(kv).await?,

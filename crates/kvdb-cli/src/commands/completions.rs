@@ -23,6 +23,8 @@ pub(crate) struct Completions {
 }
 
 impl Run for Completions {
+    const USES_STORE: bool = false;
+
     async fn run(self, context: Context) -> Result<(), Failure> {
         let mut script = Vec::new();
         clap_complete::generate(self.shell, &mut cli::command(), "kvdb", &mut script);

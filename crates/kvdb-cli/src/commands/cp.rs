@@ -18,6 +18,7 @@ use crate::terminal::progress_bar;
 #[command(after_help = "\
 Examples:
   kvdb cp config/color config/color.old
+  kvdb cp config/color backup/           writes backup/color
   kvdb cp --tree staging live --force    overwrite; other keys of live/ stay
 
 It is one transaction if the keys fit into one, and tells you if not. Keys with a TTL or a lease are refused. Exits with 3 if there \
@@ -60,12 +61,13 @@ impl Keys {
             .with_store(async |kv, out| {
                 let (mut signals, bar) = (Signals::listen()?, progress_bar(Some(0), "keys"));
                 let (shown, (sender, last)) = (bar.clone(), watch::channel(None));
-                let transfer = of(kv, &self.from, &self.to).overwrite(self.force).resume().on_progress(move |step| {
-                    // For a move, the bar fills twice: once for the copies and once for the deletions.
-                    shown.set_length(step.keys);
-                    shown.set_position(if step.copied < step.keys { step.copied } else { step.deleted });
-                    sender.send_replace(Some(*step));
-                });
+                let transfer =
+                    of(kv, &self.from, &self.target(kv)).overwrite(self.force).resume().on_progress(move |step| {
+                        // For a move, the bar fills twice: once for the copies and once for the deletions.
+                        shown.set_length(step.keys);
+                        shown.set_position(if step.copied < step.keys { step.copied } else { step.deleted });
+                        sender.send_replace(Some(*step));
+                    });
                 let result =
                     signals.interrupt(async { run(transfer).await.map_err(|error| self.explain(error)) }).await;
                 bar.finish_and_clear();
@@ -76,9 +78,6 @@ impl Keys {
                     empty_directory::explain(&context, &[kv], &self.from, "leave out --tree").await;
                 }
                 let result = result?;
-                if let Some(hint) = self.slash_hint() {
-                    note(&format!("wrote the key `{}`; {hint}", key::short(&kv.info().stored_name(&self.to))));
-                }
                 if !result.is_atomic && !out.is_json() {
                     note("the keys did not fit into one transaction, so they were copied first, in several steps");
                 }
@@ -91,19 +90,18 @@ impl Keys {
     }
 
     fn explain(&self, error: Error) -> Failure {
-        let hint = self.slash_hint().map(|hint| format!("; {hint}")).unwrap_or_default();
         match error.kind() {
-            ErrorKind::AlreadyExists => Failure::with_hint(&error, &format!("--force overwrites it{hint}")),
+            ErrorKind::AlreadyExists => Failure::with_hint(&error, "--force overwrites it"),
             ErrorKind::NotFound if !self.tree => Failure::with_hint(&error, "a directory needs --tree"),
             _ => error.into(),
         }
     }
 
-    /// Returns a hint if a single key's target looks like a directory. Such a target is still a valid key.
-    fn slash_hint(&self) -> Option<String> {
-        let name =
-            self.from.rsplit('/').next().filter(|name| !name.is_empty() && !self.tree && self.to.ends_with('/'))?;
-        Some(format!("for a key in that directory, name the target `{}`", key::short(&format!("{}{name}", self.to))))
+    /// Returns where to write. A single key keeps its name if TO is a directory.
+    fn target(&self, kv: &Handle) -> String {
+        let from = kv.info().stored_name(&self.from);
+        let name = from.rsplit('/').next().filter(|_| !self.tree && self.to.ends_with('/'));
+        format!("{}{}", self.to, name.unwrap_or_default())
     }
 }
 

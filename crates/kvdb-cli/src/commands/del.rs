@@ -11,10 +11,11 @@ use crate::child::Fenced;
 use crate::dry_run::{Change, DryRun};
 use crate::empty_directory;
 use crate::failure::Failure;
+use crate::foreign_data::ForeignData;
 use crate::key;
 use crate::output::{self, count_keys};
 use crate::slashes::Subject;
-use crate::store::{Context, ForeignData, describe};
+use crate::store::{Context, describe, require_domain};
 use crate::terminal::{confirm, ticking};
 
 const USE_DEL: &str = "`kvdb del` without --tree deletes that one key";
@@ -43,6 +44,9 @@ pub(crate) struct Del {
     /// Delete all keys of the domain
     #[arg(long)]
     all: bool,
+    /// Allow --all on a server without a domain, which deletes every application's keys
+    #[arg(long, requires = "all")]
+    whole_store: bool,
     /// Do not ask
     #[arg(long)]
     yes: bool,
@@ -74,6 +78,9 @@ impl Run for Del {
                 self.refuse_whole_domain(&kv.info().stored_name(key))?;
                 if self.dry_run {
                     return self.dry_run(&context, kv, key).await;
+                }
+                if self.all && !self.whole_store {
+                    require_domain(kv, "delete")?;
                 }
                 if self.tree || self.all {
                     if !self.yes {

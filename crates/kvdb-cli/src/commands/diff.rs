@@ -11,12 +11,14 @@ use super::Run;
 use crate::empty_directory::{self, USE_GET};
 use crate::failure::Failure;
 use crate::files::remark_if_ignored;
+use crate::foreign_data::ForeignData;
 use crate::formats::{Limits, read_snapshot};
 use crate::key;
 use crate::output::{self, Color, Output};
 use crate::signals::Signals;
-use crate::store::{Context, ForeignData, SCRATCH_STORE};
+use crate::store::{Context, SCRATCH_STORE};
 use crate::terminal::ticking;
+use crate::two_stores::TwoStores;
 
 /// Print the differences between two stores or snapshots
 #[derive(Debug, Args)]
@@ -54,18 +56,22 @@ pub(crate) struct Diff {
 }
 
 impl Run for Diff {
+    const USES_STORE: bool = false;
+
     async fn run(self, context: Context) -> Result<(), Failure> {
         remark_if_ignored(context.store_is_argument, "--store", "commands that use one store");
         let mut signals = Signals::listen()?;
         let first = Operand::read(&self.first)?;
         let second = Operand::read(&self.second)?;
         let directories = second.narrow(first.narrow(vec![self.prefix.clone()])?)?;
-        let stores = (first.uri, second.uri);
-        let foreign_in_first = ForeignData::at(&context, first.uri)?;
-        let foreign_in_second = ForeignData::at(&context, second.uri)?;
+        let stores = TwoStores::new(first.uri, second.uri)?;
+        let foreign_in_first = ForeignData::at(&context, &stores.first)?;
+        let foreign_in_second = ForeignData::at(&context, &stores.second)?;
         let diff = async |left: &Handle, right: &Handle, out| {
             first.load(left).await?;
             second.load(right).await?;
+            foreign_in_first.check_directory(left, &self.prefix).await?;
+            foreign_in_second.check_directory(right, &self.prefix).await?;
             let mut is_same = true;
             let mut compared = 0;
             for directory in &directories {
@@ -76,15 +82,13 @@ impl Run for Diff {
                 is_same &= self.diff(&mut comparison, &progress, out).await?;
                 compared += comparison.compared();
             }
-            let first_hides = foreign_in_first.note_if_hidden(left, &self.prefix).await;
-            let second_hides = foreign_in_second.note_if_hidden(right, &self.prefix).await;
-            if compared == 0 && !first_hides && !second_hides {
+            if compared == 0 {
                 empty_directory::explain(&context, &[left, right], &self.prefix, USE_GET).await;
             }
             if is_same { Ok(()) } else { Err(Failure::Exit(1)) }
         };
         context
-            .with_two_stores(stores, async |first, second, out| signals.interrupt(diff(first, second, out)).await)
+            .with_two_stores(&stores, async |first, second, out| signals.interrupt(diff(first, second, out)).await)
             .await
     }
 }

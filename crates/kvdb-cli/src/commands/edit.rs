@@ -9,6 +9,7 @@ use serde_json::value::RawValue;
 
 use super::Run;
 use crate::failure::Failure;
+use crate::input;
 use crate::key;
 use crate::output::{note, pair_json, print_error};
 use crate::signals::Signals;
@@ -67,7 +68,7 @@ impl Run for Edit {
         let new = match edit(&path, &old, &context).await {
             Ok(new) => new,
             Err(failure) => {
-                if std::fs::read(&path).is_ok_and(|text| text != old)
+                if input::read_value_file(&path, old.len()).map_or(path.exists(), |text| text != old)
                     && let Ok(path) = path.keep()
                 {
                     note(&format!("your text is in {}", path.display()));
@@ -116,7 +117,8 @@ async fn edit(path: &Path, old: &[u8], context: &Context) -> Result<Vec<u8>, Fai
     let expects_json = may_ask && parse_json(old).is_ok_and(|json| json.get().starts_with(['{', '[']));
     loop {
         run_editor(path)?;
-        let mut new = std::fs::read(path).map_err(|error| Failure::Io("cannot read the edited file".into(), error))?;
+        let mut new = input::read_value_file(path, old.len().saturating_mul(2))
+            .map_err(|error| Failure::Io("cannot read the edited file".into(), error))?;
         if !old.ends_with(b"\n") && new.ends_with(b"\n") {
             new.pop();
         }

@@ -66,7 +66,6 @@ pub(crate) struct Elect {
 }
 
 impl Run for Elect {
-    const COORDINATES: bool = true;
     const OUTLASTS_OUTAGES: bool = true;
 
     fn missing_file(&self) -> MissingFile {
@@ -78,6 +77,9 @@ impl Run for Elect {
     }
 
     async fn run(self, context: Context) -> Result<(), Failure> {
+        if !self.command.is_empty() {
+            context.require_store()?;
+        }
         if self.command.is_empty() {
             let limit = outage::start_limit(&context);
             let observe = async |kv: &Handle, out| {

@@ -11,12 +11,13 @@ use super::Run;
 use crate::empty_directory::{self, USE_GET};
 use crate::failure::Failure;
 use crate::files::{Leased, LeasedFlags, Staging, remark_if_ignored, shown, write_file, write_stdout, write_tree};
+use crate::foreign_data::ForeignData;
 use crate::formats::{self, Format, Writer};
 use crate::key;
 use crate::output::{count_keys, note};
 use crate::signals::Signals;
 use crate::slashes::Subject;
-use crate::store::{Context, ForeignData, file_of};
+use crate::store::{Context, file_of};
 use crate::terminal::ticking;
 
 /// Write all keys at one revision to a file or directory
@@ -27,10 +28,12 @@ Examples:
   kvdb export -                        the same to stdout
   kvdb export tree/                    a directory with one file per key
   kvdb export tree/ --prefix config    only the keys below config/
-  kvdb export app.yaml --format yaml   db/host becomes `host` below `db`
+  kvdb export app.yaml                 db/host becomes `host` below `db`
   kvdb export - --format yaml --lists  hosts/0 and hosts/1 become a list
   kvdb export - --format consul | consul kv import -
-  kvdb --domain app export app.env --format env
+  kvdb --domain app export app.env
+
+A file's extension selects YAML, TOML, env or properties. Any other file, including `.json`, is a dump of kvdb.
 
 `kvdb import` reads all of them back exactly, except that settings leave out empty keys that end with a slash. A key that the format cannot hold is an error, and nothing is written. Only the formats kvdb and ls record when a key expires.
 
@@ -46,11 +49,11 @@ pub(crate) struct Export {
     /// Only the keys below this directory of the store; can be repeated
     #[arg(long, value_name = "PREFIX", value_parser = key::parse)]
     prefix: Vec<String>,
-    /// The format of the file, whatever its name [default: kvdb]
+    /// The format of the file [default: by its extension, or kvdb]
     #[arg(long, ignore_case = true, conflicts_with = "dir")]
     format: Option<Format>,
     /// Write keys named 0, 1, 2 as a list in JSON, YAML and TOML
-    #[arg(long, requires = "format")]
+    #[arg(long)]
     lists: bool,
     /// Treat PATH as a directory
     #[arg(long)]
@@ -78,10 +81,9 @@ impl Run for Export {
         if tree && self.format.is_some() {
             return Err(Failure::Usage(format!("--format is for a file, but {} is a directory", shown(&self.path))));
         }
-        // Don't infer the format from the file name, because scripts rely on getting a dump under any name.
-        let named =
-            Format::of_name(&self.path).filter(|named| !tree && self.format.is_none() && *named != Format::Json);
-        let writer = Writer { format: self.format.unwrap_or(Format::Kvdb), lists: self.lists };
+        // `backup.json` is the usual name of a dump.
+        let named = Format::of_name(&self.path).filter(|named| !tree && *named != Format::Json);
+        let writer = Writer { format: self.format.or(named).unwrap_or(Format::Kvdb), lists: self.lists };
         let destination = match self.path.to_str() {
             _ if tree => Destination::Directory(self.path),
             Some("-") => Destination::Stdout(writer),
@@ -92,9 +94,6 @@ impl Run for Export {
         Request { prefixes, at: None, destination, leased, force, allow_empty }.write(context).await?;
         remark_if_ignored(self.lists && !writer.format.is_nested(), "--lists", "--format json, yaml and toml");
         remark_if_ignored(forces_stdout, "--force", "a file or a directory");
-        if let Some(name) = named.map(Format::name) {
-            note(&format!("the file is a dump of kvdb in JSON; add --format {name} to write {name}"));
-        }
         Ok(())
     }
 }
@@ -179,8 +178,8 @@ impl Request {
         for prefix in if self.prefixes.is_empty() { &whole_domain } else { self.prefixes.as_slice() } {
             if !snapshot.list(prefix).limit(1).names().await?.is_empty() {
                 has_keys = has_keys || self.writes_any_key(snapshot, prefix).await?;
-            } else if !foreign.note_if_hidden(snapshot, prefix).await && empty_directory::is_explained(context, prefix)
-            {
+            } else {
+                foreign.check_directory(snapshot, prefix).await?;
                 empty_directory::explain(context, &[kv], prefix, USE_GET).await;
             }
         }

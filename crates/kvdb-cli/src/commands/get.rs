@@ -3,8 +3,9 @@ use kvdb::prelude::*;
 
 use super::Run;
 use crate::failure::Failure;
+use crate::foreign_data::ForeignData;
 use crate::slashes::Subject;
-use crate::store::{Context, ForeignData};
+use crate::store::Context;
 use crate::{arguments, key, output};
 
 /// Print the value of a key

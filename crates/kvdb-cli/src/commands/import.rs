@@ -1,3 +1,4 @@
+use std::borrow::Cow;
 use std::path::PathBuf;
 
 use clap::Args;
@@ -69,6 +70,9 @@ pub(crate) struct Import {
     /// Write all keys below this directory of the store
     #[arg(long, value_name = "PREFIX", default_value = "", hide_default_value = true, value_parser = key::parse)]
     under: String,
+    /// Accept an empty file
+    #[arg(long)]
+    allow_empty: bool,
     /// Skip files that cannot be keys
     #[arg(long)]
     skip_bad: bool,
@@ -166,6 +170,7 @@ impl Import {
             limits: formats::Limits { megabytes: self.max_size },
             document: self.document,
             empty_table: self.keep_empty.clone(),
+            allow_empty: self.allow_empty,
         };
         let mut leased = Leased::new(self.leased);
         let mut notes = Vec::new();
@@ -221,6 +226,7 @@ impl Import {
         let mut skipped = 0;
         let mut report = |BadName { name, error }| {
             skipped += 1;
+            let name = bounded(&name);
             if out.is_json() {
                 print_error(&error_json("BadName", &error, Some(&name), Retry::Never).to_string());
             } else {
@@ -232,7 +238,7 @@ impl Import {
         for item in items.items() {
             let item = item?;
             let error = match last_good.as_ref().filter(|other| other.key == item.key) {
-                Some(other) => Some(format!("it is the same key as {}", key::shown(&other.name()))),
+                Some(other) => Some(format!("it is the same key as {}", key::shown(&bounded(&other.name())))),
                 None => refusal(&item.key, item.bytes, limits, &info.domain),
             };
             good.push(error.is_none());
@@ -248,6 +254,12 @@ impl Import {
         }
         Ok(Plan { items, good, extent, skipped })
     }
+}
+
+/// Shortens a name that is longer than any path.
+fn bounded(name: &str) -> Cow<'_, str> {
+    const MOST_BYTES: usize = 4096;
+    if name.len() > MOST_BYTES { kvdb::key_text::short(name) } else { name.into() }
 }
 
 /// What an import is about to write.

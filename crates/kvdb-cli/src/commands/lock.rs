@@ -107,7 +107,6 @@ const DEFAULT_WAIT: Duration = Duration::from_secs(300);
 
 impl Run for Lock {
     const OUTLASTS_OUTAGES: bool = true;
-    const COORDINATES: bool = true;
 
     fn missing_file(&self) -> MissingFile {
         MissingFile::Create
@@ -118,6 +117,7 @@ impl Run for Lock {
     }
 
     async fn run(self, context: Context) -> Result<(), Failure> {
+        context.require_store()?;
         let mut signals = Signals::for_job()?;
         let started = Instant::now();
         let in_uri = store::parse(context.uri())?.option("lock_wait").and_then(|text| arguments::duration(text).ok());

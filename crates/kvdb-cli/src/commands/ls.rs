@@ -6,10 +6,11 @@ use serde_json::json;
 use super::Run;
 use crate::empty_directory::{self, USE_GET};
 use crate::failure::Failure;
+use crate::foreign_data::ForeignData;
 use crate::key;
 use crate::output::{self, Output, note};
 use crate::slashes::Subject;
-use crate::store::{Context, ForeignData};
+use crate::store::Context;
 
 /// List the keys below a directory with their values
 #[derive(Debug, Args)]

@@ -14,10 +14,12 @@ use crate::dry_run::DryRun;
 use crate::empty_directory::{self, USE_GET};
 use crate::failure::Failure;
 use crate::files::LeasedFlags;
+use crate::foreign_data::ForeignData;
 use crate::output::{Output, count_keys, note};
 use crate::signals::Signals;
-use crate::store::{Context, ForeignData, MissingFile, is_file};
+use crate::store::{Context, MissingFile, is_file, require_domain};
 use crate::terminal::progress_bar;
+use crate::two_stores::TwoStores;
 use crate::{arguments, key, outage};
 
 /// Keep a copy of a store up to date in another store
@@ -72,6 +74,9 @@ pub(crate) struct Mirror {
     /// Also delete and overwrite keys of TO that others wrote, or that FROM has lost
     #[arg(long)]
     delete: bool,
+    /// Allow --delete if TO is a server without a domain
+    #[arg(long, requires = "delete")]
+    whole_store: bool,
     #[command(flatten)]
     leased: LeasedFlags,
     /// Print what would be created, overwritten and deleted in TO, and write nothing
@@ -107,14 +112,19 @@ fn advise(error: Error) -> Failure {
 }
 
 impl Run for Mirror {
+    const USES_STORE: bool = false;
+
     fn missing_file(&self) -> MissingFile {
         if self.dry_run { MissingFile::Empty } else { MissingFile::Create }
     }
 
     async fn run(self, mut context: Context) -> Result<(), Failure> {
         context.outlasts_outages = !self.dry_run;
+        let stores = TwoStores::new(&self.from, &self.to)?;
         // Wait for both stores to come up, because logging in to etcd requires a reachable server.
-        for uri in [&self.from, &self.to].into_iter().filter(|uri| !self.once && !self.dry_run && !is_file(uri)) {
+        for uri in
+            [&stores.first, &stores.second].into_iter().filter(|uri| !self.once && !self.dry_run && !is_file(uri))
+        {
             let options = outage::report(&context, uri, context.options(uri)?);
             let connect = async || {
                 let kv = kvdb::connect_with(uri, options.clone()).await?;
@@ -125,30 +135,27 @@ impl Run for Mirror {
             };
             outage::outlast(outage::start_limit(&context), connect).await?;
         }
-        let stores = (self.from.as_str(), self.to.as_str());
-        let foreign = ForeignData::at(&context, &self.from)?;
+        let foreign = ForeignData::at(&context, &stores.first)?;
         let mirror = async |from: &Handle, to: &Handle, out| {
-            let has_hint = foreign.note_if_hidden(from, &self.prefix).await;
+            foreign.check_directory(from, &self.prefix).await?;
             if self.dry_run {
                 empty_directory::explain_key(&context, from, &self.prefix, USE_GET).await;
                 return self.dry_run(from, to, out).await;
             }
+            if self.delete && !self.whole_store && to.info().stored_name(&self.prefix).is_empty() {
+                require_domain(to, "delete")?;
+            }
             let explain = async { empty_directory::explain(&context, &[from], &self.prefix, USE_GET).await };
-            self.mirror(from, to, out, Some(explain).filter(|_| !has_hint)).await
+            self.mirror(from, to, out, explain).await
         };
-        context.with_two_stores(stores, mirror).await
+        context.with_two_stores(&stores, mirror).await
     }
 }
 
 impl Mirror {
     /// Runs the mirror, and `if_empty` once a comparison has counted no keys in the source.
-    async fn mirror(
-        &self,
-        from: &Handle,
-        to: &Handle,
-        out: Output,
-        mut if_empty: Option<impl Future>,
-    ) -> Result<(), Failure> {
+    async fn mirror(&self, from: &Handle, to: &Handle, out: Output, if_empty: impl Future) -> Result<(), Failure> {
+        let mut if_empty = Some(if_empty);
         // Signals are caught only from here on. An earlier signal ends the process directly.
         let mut signals = Signals::listen()?;
         let (send, mut steps) = mpsc::unbounded_channel();

@@ -56,8 +56,11 @@ pub(crate) trait Run {
     /// Whether the command keeps running indefinitely while the store is unreachable.
     const OUTLASTS_OUTAGES: bool = false;
 
-    /// Whether the command exists to exclude or notify other processes, which silently fails on the wrong store.
+    /// Whether the command exists to notify other processes, so that it reports the creation of the default file.
     const COORDINATES: bool = false;
+
+    /// Whether the command works on the store that `--store` or KVDB_URL names.
+    const USES_STORE: bool = true;
 
     /// Whether the command only reads the current state and exits, so that it also works on a copy of a file store.
     const READS_ONCE: bool = false;
@@ -95,6 +98,12 @@ macro_rules! commands {
             pub(crate) const fn coordinates(&self) -> bool {
                 match self {
                     $($(Self::$name(_) => $module::$name::COORDINATES,)+)+
+                }
+            }
+
+            pub(crate) const fn uses_store(&self) -> bool {
+                match self {
+                    $($(Self::$name(_) => $module::$name::USES_STORE,)+)+
                 }
             }
 

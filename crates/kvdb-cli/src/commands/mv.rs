@@ -11,6 +11,7 @@ use crate::store::Context;
 #[command(after_help = "\
 Examples:
   kvdb mv config/colour config/color
+  kvdb mv config/color retired/    writes retired/color
   kvdb mv --tree staging live
 
 It is one transaction if the keys fit into one. Otherwise it copies all keys before it deletes one, and tells you so. Keys with a \

@@ -3,19 +3,16 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use kvdb::Target;
 use kvdb::prelude::*;
 
 use super::Run;
 use crate::child::Fenced;
 use crate::failure::Failure;
-use crate::output::{self, note};
+use crate::foreign_data::ForeignData;
+use crate::output;
 use crate::slashes::Subject;
-use crate::store::{Context, ForeignData, MissingFile};
+use crate::store::{Context, MissingFile};
 use crate::{arguments, input, key, store};
-
-/// The maximum size of a value that is read before the store is opened, unless the URI allows a larger one.
-const MOST_BYTES: usize = 256 << 20;
 
 /// Write a key
 #[derive(Debug, Args)]
@@ -77,16 +74,12 @@ impl Run for Put {
         let foreign = ForeignData::new(&context)?;
         context
             .with_store(async |kv, out| {
+                foreign.check_key(kv, &self.key).await?;
                 let mut put = self.add_options(kv.put(&self.key, value));
                 if let Some(fence) = fence {
                     put = put.fenced_by(fence);
                 }
                 let pair = put.await?;
-                if pair.action == KvAction::Create
-                    && let Some(advice) = foreign.advice(Target::Key(&self.key)).await
-                {
-                    note(&format!("this key is a new one beside the existing data; {advice}"));
-                }
                 out.print(
                     || output::pair_json(&pair),
                     || {
@@ -134,7 +127,7 @@ impl Put {
 /// Reads the value for a key from a file; `-` is stdin.
 pub(super) fn read_value(path: &Path, key: &str, context: &Context) -> Result<Bytes, Failure> {
     let allowed = store::parse(context.uri())?.option("max_value_bytes").and_then(|bytes| bytes.parse().ok());
-    let limit = MOST_BYTES.max(allowed.unwrap_or(0));
+    let limit = input::VALUE_BYTES.max(allowed.unwrap_or(0));
     let (name, read) = if path.as_os_str() == "-" {
         ("stdin".to_owned(), input::read_at_most(std::io::stdin().lock(), limit))
     } else {

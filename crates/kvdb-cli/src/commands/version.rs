@@ -18,6 +18,8 @@ The version of the store is printed if --store or KVDB_URL names one. On an etcd
 pub(crate) struct Version {}
 
 impl Run for Version {
+    const USES_STORE: bool = false;
+
     async fn run(self, context: Context) -> Result<(), Failure> {
         let (command, commit) = (env!("CARGO_PKG_VERSION"), option_env!("KVDB_COMMIT"));
         let backends = kvdb::backends();

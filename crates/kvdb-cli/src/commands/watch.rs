@@ -4,7 +4,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt as _;
 use std::time::Duration;
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 use kvdb::prelude::*;
 use kvdb::{WatchOptions, WatchStart};
 use serde_json::{Value, json};
@@ -31,7 +31,11 @@ Examples:
   kvdb watch --prefix vol-               the keys that begin with `vol-`
   kvdb watch --tree --exec 'echo $KVDB_EVENT $KVDB_KEY at $KVDB_REVISION'
 
-Runs until Ctrl-C. A line has the event (put, delete, expire), the key, the revision and the value, separated by tabs. \
+Runs until Ctrl-C, or fails at a gap: if the store has discarded changes that the watch has yet to print, or has returned \
+to an earlier state. With --on-gap resync, it prints the differences and continues. If the store has come back empty, \
+those are a deletion for every key. Consul and ZooKeeper have no history, so they resync by default.
+
+A line has the event (put, delete, expire), the key, the revision and the value, separated by tabs. \
 Some events have no key:
   synced      all keys have been printed; changes follow
   progress    all changes up to this revision have been printed
@@ -63,12 +67,21 @@ pub(crate) struct Watch {
     /// Begin with the keys that exist
     #[arg(long)]
     current: bool,
+    /// What to do at a gap in the history
+    #[arg(long, value_name = "ACTION")]
+    on_gap: Option<GapAction>,
     /// Run this command for every event
     #[arg(long, value_name = "COMMAND")]
     exec: Option<String>,
     /// Run the command once for a burst of events, when none has come for this long
     #[arg(long, requires = "exec", value_name = "DURATION", value_parser = arguments::duration)]
     debounce: Option<Duration>,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum GapAction {
+    Fail,
+    Resync,
 }
 
 /// The longest value in KVDB_VALUE. Linux allows 128 KiB for one variable, including its name.
@@ -101,7 +114,18 @@ impl Run for Watch {
             }
             Ok(())
         };
-        outage::with_store(&context, outage::start_limit(&context), watch).await
+        outage::with_store(&context, outage::start_limit(&context), watch).await.map_err(advise)
+    }
+}
+
+fn advise(failure: Failure) -> Failure {
+    match failure {
+        Failure::Store(error)
+            if matches!(error.kind(), ErrorKind::Compacted { .. } | ErrorKind::FutureRevision { .. }) =>
+        {
+            Failure::with_hint(&error, "--on-gap resync continues after such a gap")
+        }
+        failure => failure,
     }
 }
 
@@ -121,6 +145,10 @@ impl Watch {
             Some(revision) => WatchStart::After(Revision::new(revision)),
             None => WatchStart::Now,
         };
+        options.on_gap = self.on_gap.map(|action| match action {
+            GapAction::Fail => OnGap::Fail,
+            GapAction::Resync => OnGap::Resync,
+        });
         let changes =
             outage::outlast(outage::start_limit(context), async || Ok(kv.watch_opts(target, options.clone()).await?))
                 .await?;

@@ -11,6 +11,7 @@ use kvdb::recipes::{LeasedKeys, Lifetime};
 use super::scan::{Scan, Selection, scan};
 use super::{Expiry, shown, text_of};
 use crate::failure::Failure;
+use crate::input;
 use crate::key;
 
 /// The most keys in one transaction.
@@ -66,7 +67,8 @@ impl Item {
     pub(crate) fn value(&self) -> Result<Bytes, Failure> {
         match &self.source {
             Source::Value(value) => Ok(value.clone()),
-            Source::File(path) => match std::fs::read(path) {
+            Source::File(path) => match input::read_value_file(path, usize::try_from(self.bytes).unwrap_or(usize::MAX))
+            {
                 Ok(value) => Ok(value.into()),
                 Err(error) => Err(Failure::Io(format!("cannot read {}", shown(path)), error)),
             },

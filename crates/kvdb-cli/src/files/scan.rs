@@ -1,6 +1,8 @@
 //! Finds the files of a directory that become keys.
 
-use std::fs::File;
+use std::collections::HashMap;
+use std::fs::{File, Metadata};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use walkdir::{DirEntry, WalkDir};
@@ -43,11 +45,12 @@ pub(crate) struct Scan {
 /// Finds the files below a directory. Does not read the values.
 ///
 /// # Errors
-/// If the directory itself cannot be read.
+/// Fails if the directory itself cannot be read, or if its links multiply its files.
 pub(crate) fn scan(root: &Path, selection: &Selection<'_>) -> Result<Scan, Failure> {
     let real = std::fs::read_dir(root).and_then(|_| root.canonicalize());
     let real = real.map_err(|error| Failure::Io(format!("cannot read {}", shown(root)), error))?;
     let (mut items, mut bad, mut internal) = (Vec::new(), Vec::new(), Vec::new());
+    let mut links = Links::default();
     let mut walk = WalkDir::new(root).follow_links(true).min_depth(1).sort_by_file_name().into_iter();
     while let Some(entry) = walk.next() {
         // Get the path even for an error, so that a broken link can be excluded.
@@ -61,6 +64,9 @@ pub(crate) fn scan(root: &Path, selection: &Selection<'_>) -> Result<Scan, Failu
             }
             internal.extend((!excluded).then_some(path));
             continue;
+        }
+        if is_directory || entry.is_err() {
+            links.count(&path)?;
         }
         let entry = match entry {
             Ok(entry) => entry,
@@ -86,6 +92,39 @@ pub(crate) fn scan(root: &Path, selection: &Selection<'_>) -> Result<Scan, Failu
         }
     }
     Ok(Scan { items, bad, internal })
+}
+
+/// Counts the paths that lead to each link. Directories that link to each other have exponentially many.
+#[derive(Default)]
+struct Links {
+    paths: HashMap<Inode, usize>,
+}
+
+#[derive(PartialEq, Eq, Hash)]
+struct Inode {
+    device: u64,
+    number: u64,
+}
+
+impl Links {
+    const MOST_PATHS: usize = 100;
+
+    /// Counts the path if it is a link.
+    fn count(&mut self, path: &Path) -> Result<(), Failure> {
+        let Some(link) = path.symlink_metadata().ok().filter(Metadata::is_symlink) else { return Ok(()) };
+        let paths = self.paths.entry(Inode { device: link.dev(), number: link.ino() }).or_default();
+        *paths += 1;
+        if *paths > Self::MOST_PATHS {
+            let message = format!(
+                "more than {} paths lead to the link {}, because directories link to each other; nothing was imported. \
+                 Remove such links, or leave them out with --exclude",
+                Self::MOST_PATHS,
+                shown(path)
+            );
+            return Err(Failure::Refused { kind: "TooLarge", message });
+        }
+        Ok(())
+    }
 }
 
 /// Whether an entry is a link that leads out of the directory.

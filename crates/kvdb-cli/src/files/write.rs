@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::io::{self, IsTerminal as _};
 use std::path::{Path, PathBuf};
 
+use flate2::Compression;
+use flate2::write::GzEncoder;
 use kvdb::prelude::*;
 
 use super::exclude::looks_internal;
@@ -19,7 +21,7 @@ use crate::output::{self, Output, note};
 /// The longest path, including the NUL at its end.
 const MAX_PATH: usize = if cfg!(target_os = "linux") { 4096 } else { 1024 };
 
-/// Writes a snapshot to a file. Returns the number of keys and the size of the file.
+/// Writes a snapshot to a file, with gzip if its name ends in `.gz`. Returns the number of keys and the size of the file.
 ///
 /// # Errors
 /// Fails without reading the snapshot if the file exists and may not be replaced.
@@ -32,7 +34,14 @@ pub(crate) async fn write_file(
     staging.check(path)?;
     let file = staging.create(path)?;
     let failed = |error| cannot_write(path, error);
-    let keys = writer.write(source, &file, &failed).await?;
+    let keys = if path.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("gz")) {
+        let mut packed = GzEncoder::new(&file, Compression::default());
+        let keys = writer.write(source, &mut packed, &failed).await?;
+        packed.finish().map_err(failed)?;
+        keys
+    } else {
+        writer.write(source, &file, &failed).await?
+    };
     let bytes = file.metadata().map_err(failed)?.len();
     staging.publish(|_| Ok(()))?;
     Ok((keys, bytes))

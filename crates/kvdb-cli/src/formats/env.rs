@@ -12,11 +12,12 @@ use super::{Unfit, line_at, value_as_text};
 use crate::key;
 
 const BLANKS: [char; 2] = [' ', '\t'];
+const QUOTES: [char; 3] = ['\'', '"', '`'];
 
 const VARIABLE: &str = "variables are not expanded: a `$` stays text";
 const ESCAPE: &str = r"\n, \r and \t are text in single quotes, but a line break, a CR and a tab in double quotes";
 const BACK_QUOTES: &str = "back quotes around a value are read as quotes, and no command is run";
-const COMMENT: &str = "a `#` begins a comment unless the whole value is in quotes, so a value may be truncated";
+const AMBIGUOUS_COMMENT: &str = "shells read this `#` as text, and dotenv libraries as a comment; put the whole value in quotes, or remove the comment";
 
 pub(super) fn read(text: &str, keys: &mut Keys) -> Result<(), String> {
     let text = text.replace("\r\n", "\n");
@@ -94,8 +95,9 @@ impl<'a> Reader<'a> {
             let line = self.line();
             let end = [" #", "\t#"].iter().filter_map(|comment| line.find(comment)).min();
             let (value, comment) = line.split_at(end.unwrap_or(line.len()));
-            let is_cut = |quote| value.matches(quote).count() % 2 == 1 && comment.contains(quote);
-            self.notes.extend(['\'', '"', '`'].into_iter().any(is_cut).then_some(COMMENT));
+            if !comment.is_empty() && continues_into(value, comment) {
+                return Err(AMBIGUOUS_COMMENT);
+            }
             self.notes.extend(value.contains('$').then_some(VARIABLE));
             return Ok(value.trim_matches(BLANKS).to_owned());
         }
@@ -121,7 +123,9 @@ impl<'a> Reader<'a> {
     /// Takes the rest of the line after a value in quotes.
     fn after_quotes(&mut self, value: String) -> Result<String, &'static str> {
         let after = self.line();
-        self.notes.extend(after.starts_with('#').then_some(COMMENT));
+        if after.starts_with('#') {
+            return Err(AMBIGUOUS_COMMENT);
+        }
         let why = r#"there is text after the closing quote; put the whole value in quotes, with "it's" for 'it\'s'"#;
         ends_line(after).then_some(value).ok_or(why)
     }
@@ -152,6 +156,21 @@ impl<'a> Reader<'a> {
         self.notes.insert(ESCAPE);
         value.push(char);
     }
+}
+
+/// Returns whether an unquoted value ends inside quotes that the comment closes, or with an escape.
+fn continues_into(value: &str, comment: &str) -> bool {
+    let mut open = None;
+    let mut is_escaped = false;
+    for char in value.chars() {
+        if !is_escaped && QUOTES.contains(&char) && open.is_none_or(|quote| quote == char) {
+            open = open.xor(Some(char));
+        }
+        is_escaped = char == '\\' && !is_escaped && open != Some('\'');
+    }
+    // An apostrophe, as in `it's "a #b"`, opens no quotes for a person.
+    let is_open = |quote: &char| open == Some(*quote) || value.matches(*quote).count() % 2 == 1;
+    is_escaped || QUOTES.into_iter().filter(is_open).any(|quote| comment.contains(quote))
 }
 
 /// Returns whether the rest of the line is blank or a comment.

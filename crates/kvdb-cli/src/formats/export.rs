@@ -39,8 +39,8 @@ impl Writer {
         let mut to = BufWriter::with_capacity(BUFFER_BYTES, to);
         let unfit = |Unfit { key, why }| {
             let message = format!(
-                "--format {} cannot hold the key `{key}`: {why}; nothing was written. Choose other keys with --prefix, \
-                 or leave out --format",
+                "the format {} cannot hold the key `{key}`: {why}; nothing was written. Choose other keys with --prefix, \
+                 or use --format kvdb",
                 self.format.name()
             );
             Failure::Refused { kind: "BadNames", message }

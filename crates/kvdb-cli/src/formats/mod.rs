@@ -121,6 +121,8 @@ pub(crate) struct Options {
     pub(crate) document: Option<usize>,
     /// The value that an empty table gets.
     pub(crate) empty_table: Option<String>,
+    /// Whether to accept a file without any text.
+    pub(crate) allow_empty: bool,
 }
 
 /// Reads a whole file (`-` is stdin) and returns its format. `notes` receives notes on what the pairs don't preserve.
@@ -158,8 +160,10 @@ pub(crate) fn read(path: &Path, options: &Options, notes: &mut Vec<String>, each
         if by_name == Some(Format::Properties) && format == Format::Env {
             content.notes.push("Java reads `\\`, `#` and quotes otherwise than --format env; leave it out".to_owned());
         }
-        if text.trim().is_empty() {
-            content.notes.push(format!("{name} is empty; check the program that wrote it"));
+        if text.trim().is_empty() && !options.allow_empty {
+            return Err(Problem::Invalid(
+                "it is empty; check the program that wrote it, or add --allow-empty".to_owned(),
+            ));
         }
         for (key, value) in content.pairs {
             let expiry = content.leased.get(&key).copied().unwrap_or_default();
@@ -207,7 +211,8 @@ fn parse(format: Format, text: &str, options: &Options) -> Result<Content, Strin
     let mut keys = Keys::new(options);
     match format {
         Format::Kvdb | Format::Consul | Format::Ls => {
-            let (mut pairs, mut leased) = (Vec::new(), HashMap::new());
+            let mut pairs = Vec::new();
+            let mut leased = HashMap::new();
             let notes = read_dump(format, &mut text.as_bytes(), &mut |key, value, expiry| {
                 leased.extend((expiry != Expiry::Never).then(|| (key.clone(), expiry)));
                 pairs.push((key, value));

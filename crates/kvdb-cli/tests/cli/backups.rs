@@ -59,7 +59,7 @@ fn only_a_write_applies_the_limits_of_the_history() {
 
 #[test]
 #[ignore = "needs: servers; run: gate"]
-fn an_empty_copy_of_plain_zookeeper_data_has_a_note() {
+fn an_empty_copy_of_plain_zookeeper_data_is_refused() {
     let server = kvdb_servers::ZooKeeper::start(kvdb_servers::ZooKeeperSetup::default()).unwrap();
     let uri = &format!("zk://127.0.0.1:{}/app", server.member(0).unwrap().port());
     let kvdb = Kvdb::new();
@@ -72,8 +72,12 @@ fn an_empty_copy_of_plain_zookeeper_data_has_a_note() {
         &["diff", uri, "mem:"],
         &["diff", "mem:", uri],
     ] {
-        assert!(kvdb.fails(0, arguments).contains("`?layout=plain`"), "{arguments:?}");
+        assert!(kvdb.fails(1, arguments).contains("`?layout=plain`"), "{arguments:?}");
     }
+    assert!(kvdb.fails(1, &["--store", uri, "put", "theirs", "2"]).contains("`layout=native`"));
+    assert_eq!(kvdb.run(&["--store", uri, "ls"]).out, "");
+    kvdb.ok(&["--store", &format!("{uri}?layout=native"), "put", "theirs", "2"]);
+    kvdb.ok(&["--store", uri, "put", "theirs", "3"]);
     kvdb.ok(&["--store", uri, "snapshot", "--prefix", "nothing", "--allow-empty"]);
 }
 

@@ -62,14 +62,6 @@ fn the_error_about_an_unknown_store_lists_the_available_ones() {
 }
 
 #[test]
-fn an_empty_variable_counts_as_unset() {
-    let kvdb = Kvdb::new();
-    let output = kvdb.command(&["put", "a", "1"]).env("KVDB_URL", "").output().unwrap();
-    assert!(output.status.success(), "{output:?}");
-    assert!(kvdb.path("kvdb.redb").exists());
-}
-
-#[test]
 fn a_file_that_is_not_a_store_is_refused_and_not_changed() {
     let kvdb = Kvdb::new();
     for (name, content) in [("text", b"this is a diary\n".repeat(1000)), ("short", b"x".to_vec())] {

@@ -85,6 +85,13 @@ impl Kvdb {
         Self { directory: tempfile::tempdir().unwrap() }
     }
 
+    /// Starts with an empty default store, which `lock` and `elect` don't create.
+    pub(crate) fn with_store() -> Self {
+        let kvdb = Self::new();
+        kvdb.ok(&["txn"]);
+        kvdb
+    }
+
     pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.directory.path().join(name)
     }

@@ -214,13 +214,3 @@ fn a_small_copy_refuses_equal_keys_and_the_rest_of_a_move_does_not() {
     notes(&kvdb, ONE, &["mv", "--tree", "old", "new"]);
     assert_eq!((count(&kvdb, "old"), count(&kvdb, "new")), (0, 1));
 }
-
-#[test]
-fn a_target_with_a_slash_at_its_end_gets_a_hint() {
-    let kvdb = Kvdb::new();
-    notes(&kvdb, ONE, &["put", "a/x", "1"]);
-    assert!(notes(&kvdb, ONE, &["cp", "a/x", "b/"]).contains("`b/x`"));
-    assert_eq!(on(&kvdb, ONE, &["get", "b/"]).out, "1");
-    assert!(kvdb.fails(4, &["--store", ONE, "mv", "a/x", "b/"]).contains("`b/x`"));
-    assert_eq!(notes(&kvdb, ONE, &["mv", "b/", "c/"]), "");
-}

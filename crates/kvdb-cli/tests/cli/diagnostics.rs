@@ -4,7 +4,7 @@ use crate::command::{Kvdb, binary};
 
 #[test]
 fn a_lock_that_is_not_found_is_named() {
-    let kvdb = Kvdb::new();
+    let kvdb = Kvdb::with_store();
     let ran = kvdb.run(&["lock", "held", "--", binary().to_str().unwrap(), "locks", "list"]);
     assert!(ran.err.contains("named `list`") && ran.err.contains("`kvdb locks` lists all"), "{ran:?}");
 }
@@ -21,7 +21,7 @@ fn a_wildcard_that_finds_nothing_gets_a_note() {
 
 #[test]
 fn with_json_a_note_is_json() {
-    let ran = Kvdb::new().run(&["--json", "lock", "x", "--", "sh", "-c", "sleep 60 >&- 2>&- & echo $!"]);
+    let ran = Kvdb::with_store().run(&["--json", "lock", "x", "--", "sh", "-c", "sleep 60 >&- 2>&- & echo $!"]);
     let leftover = crate::command::pid(ran.out.trim().parse().unwrap());
     rustix::process::kill_process(leftover, rustix::process::Signal::KILL).unwrap();
     assert!(ran.error()["note"].as_str().unwrap().contains("--wait-all"), "{ran:?}");

@@ -9,7 +9,7 @@ use crate::command::{Kvdb, Running, pid, until};
 
 #[test]
 fn each_leader_gets_a_higher_token_and_exits_with_the_code_of_its_command() {
-    let kvdb = Kvdb::new();
+    let kvdb = Kvdb::with_store();
     let token =
         || kvdb.ok(&["elect", "job", "--", "sh", "-c", "echo $KVDB_FENCING_TOKEN"]).trim().parse::<u64>().unwrap();
     let tokens = [token(), token(), token()];
@@ -24,7 +24,7 @@ fn each_leader_gets_a_higher_token_and_exits_with_the_code_of_its_command() {
 
 #[test]
 fn an_observer_prints_the_leader_and_then_that_there_is_none() {
-    let kvdb = Kvdb::new();
+    let kvdb = Kvdb::with_store();
     let script = "echo $$; exec sleep 600";
     let arguments = ["elect", "job", "--id", "me", "--value", "here:80", "--ttl", "2s", "--", "sh", "-c", script];
     let (leader, mut observer) = until("an observer begins before the TTL has passed", || {
@@ -47,7 +47,7 @@ fn an_observer_prints_the_leader_and_then_that_there_is_none() {
 
 #[test]
 fn a_second_candidate_leads_after_the_first_has_ended() {
-    let kvdb = Kvdb::new();
+    let kvdb = Kvdb::with_store();
     let mut first = kvdb.start(&["elect", "job", "--", "sh", "-c", "echo first; exec sleep 600"]);
     assert_eq!(first.line(), "first");
     let mut second = kvdb.start(&["elect", "job", "--", "echo", "second"]);
@@ -67,7 +67,7 @@ fn sleeps_too_long(leader: &Running) {
 
 #[test]
 fn who_was_asked_to_end_does_not_campaign_again() {
-    let kvdb = Kvdb::new();
+    let kvdb = Kvdb::with_store();
     let script = "trap 'echo asked' TERM; echo ready; while :; do sleep 0.01; done";
     let leader = until("the command gets the signal before the TTL has passed", || {
         let mut leader = kvdb.start(&["elect", "job", "--ttl", "1s", "--again", "--", "sh", "-c", script]);
@@ -86,7 +86,7 @@ fn who_was_asked_to_end_does_not_campaign_again() {
 #[test]
 fn the_loss_of_leadership_ends_the_command() {
     for again in [false, true] {
-        let kvdb = Kvdb::new();
+        let kvdb = Kvdb::with_store();
         let script = "sleep 600 & echo $! $$; wait";
         let options: &[&str] = if again { &["--again"] } else { &[] };
         let arguments = [&["elect", "job", "--ttl", "1s"], options, &["--", "sh", "-c", script]].concat();
@@ -120,7 +120,7 @@ fn the_loss_of_leadership_ends_the_command() {
 
 #[test]
 fn the_command_does_not_run_if_the_arguments_are_invalid() {
-    let kvdb = Kvdb::new();
+    let kvdb = Kvdb::with_store();
     for arguments in [
         ["elect"].as_slice(),
         &["elect", "", "--", "touch", "ran"],

@@ -73,16 +73,6 @@ fn exports_of_released_versions_keep_their_values() {
 }
 
 #[test]
-fn a_comment_that_a_shell_reads_as_part_of_the_value_gets_a_note() {
-    for (text, value) in [("A=--title=\"Room #4\"", "--title=\"Room"), ("A='ab'#cd", "ab"), ("A=`a #b`c", "`a")] {
-        let notes = imports(text, &[value]);
-        assert!(notes.contains("comment") && notes.contains("`A`"), "{text}: {notes}");
-    }
-    let notes = imports("A=a # it's \"b\"\nB='b' # c\nC=it's # c\n", &["a", "b", "it's"]);
-    assert!(!notes.contains("comment"), "{notes}");
-}
-
-#[test]
 fn only_a_value_with_an_apostrophe_is_exported_in_double_quotes() {
     assert_eq!(export(r#"{"MOTTO": "it's open", "PORT": "80"}"#).out, "MOTTO=\"it's open\"\nPORT='80'\n");
     for value in ["it's\n\t#1 ü!", r"it's \d", "it's 5$ or 6$"] {

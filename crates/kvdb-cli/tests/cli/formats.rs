@@ -157,7 +157,8 @@ fn settings_are_recognized_by_their_name_or_by_format() {
         imports("config", text, &["--format", format], expected);
         refuses("config", text, &[], "--format json, yaml, toml or env; `kvdb put KEY --file FILE`");
     }
-    assert!(imports("a.yaml", "\n", &[], "").contains("a.yaml is empty"));
+    refuses("a.yaml", "\n", &[], "--allow-empty");
+    imports("a.yaml", "\n", &["--allow-empty"], "");
     imports(".env.local", "A=1", &[], "A=1");
     imports("a.json", r#"{"format":"csv","pairs":["a"],"version":1}"#, &[], "format=csv;pairs/0=a;version=1");
 }
@@ -284,7 +285,7 @@ fn each_format_is_exported_and_imported_again() {
         assert_eq!(on(&kvdb, &copy, &["import", &file]).err, "");
         assert_eq!(pairs(&kvdb, &copy), pairs(&kvdb, STORE), "{format}");
     }
-    assert!(on(&kvdb, STORE, &["export", "dump.yaml"]).err.contains("--format yaml"));
+    assert_eq!(on(&kvdb, STORE, &["export", "dump.yaml", "--format", "kvdb"]).err, "");
     assert!(on(&kvdb, STORE, &["import", "dump.yaml"]).out.contains("3 keys had the value already"));
     assert_eq!(on(&kvdb, STORE, &["export", "tree/", "--format", "yaml"]).code, 2);
     assert_eq!(on(&kvdb, STORE, &["import", ".", "--format", "yaml"]).code, 2);

@@ -14,7 +14,7 @@ fn hold(kvdb: &Kvdb, arguments: &[&str]) -> Running {
 
 #[test]
 fn locks_says_where_it_looked_and_names_the_domains_that_have_locks() {
-    let kvdb = Kvdb::new();
+    let kvdb = Kvdb::with_store();
     let _holder = hold(&kvdb, &["--domain", "shop/eu", "lock", "job"]);
     let ran = kvdb.run(&["locks"]);
     assert!(ran.code == 0 && ran.out.is_empty() && !ran.err.contains("no lock is held"), "{ran:?}");

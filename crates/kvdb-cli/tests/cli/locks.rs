@@ -8,7 +8,7 @@ use crate::command::{Kvdb, pid, until};
 
 #[test]
 fn each_holder_gets_a_higher_fencing_token() {
-    let kvdb = Kvdb::new();
+    let kvdb = Kvdb::with_store();
     let token =
         || kvdb.ok(&["lock", "job", "--", "sh", "-c", "echo $KVDB_FENCING_TOKEN"]).trim().parse::<u64>().unwrap();
     let tokens = [token(), token(), token()];
@@ -17,7 +17,7 @@ fn each_holder_gets_a_higher_fencing_token() {
 
 #[test]
 fn a_lock_is_released_at_the_end_and_is_not_listed_as_a_key() {
-    let kvdb = Kvdb::new();
+    let kvdb = Kvdb::with_store();
     kvdb.ok(&["lock", "job", "--ttl", "1h", "--", "true"]);
     kvdb.ok(&["lock", "job", "--wait", "0s", "--", "true"]);
     assert_eq!(kvdb.ok(&["ls"]), "");
@@ -25,7 +25,7 @@ fn a_lock_is_released_at_the_end_and_is_not_listed_as_a_key() {
 
 #[test]
 fn a_timeout_exits_with_5_and_names_the_holder() {
-    let kvdb = Kvdb::new();
+    let kvdb = Kvdb::with_store();
     // After kill, the lock stays for its TTL, but the file is free.
     let mut dead =
         kvdb.start(&["lock", "job", "--id", "alice", "--ttl", "1h", "--", "sh", "-c", "echo $$; exec sleep 600"]);
@@ -42,7 +42,7 @@ fn a_timeout_exits_with_5_and_names_the_holder() {
 
 #[test]
 fn without_an_id_the_holder_is_named_by_user_host_and_process() {
-    let kvdb = Kvdb::new();
+    let kvdb = Kvdb::with_store();
     let mut command = kvdb.command(&["lock", "job", "--ttl", "1h", "--", "sh", "-c", "kill -9 $PPID"]);
     let holder = command.env("USER", "alice").spawn().unwrap();
     let expected = format!("alice@{} process {}", rustix::system::uname().nodename().to_str().unwrap(), holder.id());
@@ -57,7 +57,7 @@ fn without_an_id_the_holder_is_named_by_user_host_and_process() {
 /// After kvdb was stopped for longer than the TTL, the lock is lost. So the command and its processes must end.
 #[test]
 fn the_loss_of_the_lock_ends_the_command() {
-    let kvdb = Kvdb::new();
+    let kvdb = Kvdb::with_store();
     let script = "sleep 600 & echo $!; echo $$; wait";
     let (lines, lock) = until("the command prints before the TTL has passed", || {
         let mut lock = kvdb.start(&["lock", "job", "--ttl", "1s", "--", "sh", "-c", script]);
@@ -82,7 +82,7 @@ fn the_loss_of_the_lock_ends_the_command() {
 fn if_kvdb_is_killed_all_processes_of_the_command_are_killed() {
     let script = "exec 9>held; flock 9; trap '' TERM; setsid -f sleep 600; sleep 600 & echo up; wait; wait";
     for verb in [["lock", "job"].as_slice(), &["elect", "job"], &["temp", "job"], &["group", "join", "jobs"]] {
-        let kvdb = Kvdb::new();
+        let kvdb = Kvdb::with_store();
         let mut killed = kvdb.start(&[verb, &["--", "sh", "-c", script]].concat());
         assert_eq!(killed.line(), "up");
         killed.signal(Signal::KILL);
@@ -96,7 +96,7 @@ fn if_kvdb_is_killed_all_processes_of_the_command_are_killed() {
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs: linux; run: gate")]
 fn if_kvdb_is_killed_at_a_terminal_all_processes_of_the_command_are_killed() {
-    let kvdb = Kvdb::new();
+    let kvdb = Kvdb::with_store();
     let script = "(sh -c 'sleep 30; touch outlived' &); kill -9 $PPID; sleep 30; touch outlived";
     let (ran, shown) = kvdb.run_at_terminal(&["lock", "job", "--", "sh", "-c", script], "");
     assert_eq!(ran.code, -1, "{shown}");
@@ -105,7 +105,7 @@ fn if_kvdb_is_killed_at_a_terminal_all_processes_of_the_command_are_killed() {
 
 #[test]
 fn a_grace_that_does_not_fit_into_the_ttl_is_refused_with_numbers_that_do() {
-    let kvdb = Kvdb::new();
+    let kvdb = Kvdb::with_store();
     for verb in ["lock", "elect"] {
         let err = kvdb.fails(2, &[verb, "job", "--ttl", "16s", "--grace", "10s", "--", "touch", "ran"]);
         assert!(["10s", "16s", "6s", "27s"].iter().all(|number| err.contains(number)), "{err}");

@@ -48,7 +48,9 @@ mod queue_jobs;
 mod redis;
 mod restore;
 mod restricted_servers;
+mod safe_defaults;
 mod safety;
+mod secrets;
 mod shards;
 mod shared_file;
 #[cfg(target_os = "linux")]

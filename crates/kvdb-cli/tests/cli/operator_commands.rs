@@ -10,7 +10,7 @@ fn hold(kvdb: &Kvdb, arguments: &[&str]) -> Running {
 
 #[test]
 fn locks_shows_holder_and_waiter_and_break_removes_the_holder() {
-    let kvdb = Kvdb::new();
+    let kvdb = Kvdb::with_store();
     let mut first = hold(&kvdb, &["lock", "job", "--id", "first\x1b"]);
     assert_eq!(first.line(), "held");
     let mut second = hold(&kvdb, &["lock", "job", "--id", "second"]);
@@ -35,7 +35,7 @@ fn locks_shows_holder_and_waiter_and_break_removes_the_holder() {
 
 #[test]
 fn a_lock_with_holders_is_a_semaphore() {
-    let (kvdb, lock) = (Kvdb::new(), ["lock", "pool", "--holders", "2"]);
+    let (kvdb, lock) = (Kvdb::with_store(), ["lock", "pool", "--holders", "2"]);
     let mut holders = [hold(&kvdb, &lock), hold(&kvdb, &lock)];
     holders.iter_mut().for_each(|holder| assert_eq!(holder.line(), "held"));
     kvdb.fails(5, &[&lock[..], &["--wait", "0s", "--", "true"]].concat());

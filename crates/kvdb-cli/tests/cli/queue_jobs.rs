@@ -30,7 +30,7 @@ fn drop_continues_after_a_job_that_is_gone() {
 
 #[test]
 fn retry_all_continues_after_a_job_that_another_operator_has_dropped() {
-    let kvdb = Kvdb::new();
+    let kvdb = Kvdb::with_store();
     // A second process owns the file, so that it stays usable while the first operator is blocked.
     let mut owner = kvdb.start(&["lock", "owner", "--", "sh", "-c", "echo held; exec sleep 600"]);
     assert_eq!(owner.line(), "held");

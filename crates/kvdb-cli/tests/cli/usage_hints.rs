@@ -103,14 +103,14 @@ fn a_store_without_a_scheme_gets_one() {
 }
 
 #[test]
-fn a_comment_or_a_quote_behind_a_uri_gets_one_note() {
+fn a_comment_or_a_quote_behind_a_file_gets_one_note() {
     let kvdb = Kvdb::new();
-    for store in ["mem://h/app # live", "mem:?domain=app\t; live", "mem://h/app\"", "mem://h/app ?timeout=9s"] {
-        let ran = kvdb.run(&["--store", store, "ls"]);
-        assert_eq!((ran.code, ran.out.as_str(), ran.err.matches("comment").count()), (0, "", 1), "{ran:?}");
+    for store in ["redb:a # live", "redb:a\t; live", "redb:a\""] {
+        let ran = kvdb.run(&["--store", store, "put", "a", "1"]);
+        assert_eq!((ran.code, ran.err.matches("comment").count()), (0, 1), "{ran:?}");
     }
-    assert!(kvdb.run(&["--store", "mem://h/a # b", "--json", "get", "a"]).error()["hint"].is_string());
-    for store in ["mem://h/app%20#%20live", "redb:my store.redb", "mem:1 \n"] {
+    assert!(kvdb.run(&["--store", "redb:a # b", "--json", "get", "a"]).error()["hint"].is_string());
+    for store in ["mem://h/app%20%23%20live", "redb:my store.redb", "mem:1 \n"] {
         kvdb.ok(&["--store", store, "put", "a", "1"]);
     }
 }

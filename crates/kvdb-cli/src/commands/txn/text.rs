@@ -1,5 +1,8 @@
 //! Words and quoted text as etcdctl reads them, which follows the rules for strings in Go.
 
+/// More than any operation has.
+const MOST_WORDS: usize = 32;
+
 /// The rest of a line.
 #[derive(Debug)]
 pub(super) struct Line<'a> {
@@ -73,6 +76,11 @@ impl<'a> Line<'a> {
             self.rest = self.rest.trim_start();
             let (bytes, quoted) = match self.rest.chars().next() {
                 None => return Ok(words),
+                Some(_) if words.len() == MOST_WORDS => {
+                    return Err(format!(
+                        "expected at most {MOST_WORDS} words; put quotes around a value with whitespace"
+                    ));
+                }
                 Some('"') => (self.double()?, true),
                 Some(quote @ '\'') => (self.plain(quote)?, true),
                 Some(_) => {

@@ -376,26 +376,6 @@ fn row_21_a_nested_lock_of_the_same_name_says_that_it_waits_for_itself() {
 }
 
 #[test]
-fn a_lock_prints_the_path_only_when_it_creates_the_default_file() {
-    for verb in ["lock", "elect"] {
-        let kvdb = Kvdb::new();
-        let note = |store: &[&str]| {
-            let output = kvdb.command(&[store, &[verb, "job", "--", "true"]].concat()).output().unwrap();
-            assert!(output.status.success() && output.stdout.is_empty(), "{output:?}");
-            String::from_utf8(output.stderr).unwrap()
-        };
-        assert_eq!(note(&["--store", STORE]), "");
-        let first = note(&[]);
-        let path = kvdb.path("kvdb.redb").canonicalize().unwrap();
-        assert!(first.contains(&format!("created {};", path.display())) && first.contains("--store"), "{first}");
-        assert_eq!(note(&[]), "");
-    }
-    let named = Kvdb::new();
-    let output = named.command(&["lock", "job", "--", "true"]).env("KVDB_URL", "redb:kvdb.redb").output().unwrap();
-    assert!(output.status.success() && output.stderr.is_empty(), "{output:?}");
-}
-
-#[test]
 fn watch_exec_gets_the_old_value_of_a_deleted_key_as_its_help_says() {
     let kvdb = Kvdb::new();
     let help = kvdb.ok(&["watch", "--help"]).split_whitespace().collect::<Vec<_>>().join(" ");
