@@ -22,6 +22,7 @@ mod salvage;
 mod shared;
 mod shrink;
 mod store;
+mod trial;
 mod writer;
 
 pub use backend::{FACTORY, RedbBackend};

@@ -8,6 +8,15 @@
 
 use std::{fmt, io};
 
+/// The offset of the header's flags, and their bits.
+const FLAGS: usize = 9;
+const SECOND_IS_CURRENT: u8 = 1;
+const RECOVERY_REQUIRED: u8 = 2;
+const TWO_PHASE_COMMIT: u8 = 4;
+
+/// The offset of the header's two commits.
+const COMMITS: usize = 64;
+
 /// redb's header at the start of the file.
 #[derive(Clone, Copy)]
 pub(crate) struct Header<'a>(pub(crate) &'a [u8]);
@@ -24,17 +33,31 @@ impl<'a> Header<'a> {
     /// Whether the file was closed, or its last commit had two phases. Only a program that ignores the journal writes keys
     /// in such commits.
     fn is_settled(self) -> bool {
-        const RECOVERY_REQUIRED: u8 = 2;
-        const TWO_PHASE_COMMIT: u8 = 4;
-        self.0.get(9).is_some_and(|flags| flags & RECOVERY_REQUIRED == 0 || flags & TWO_PHASE_COMMIT != 0)
+        self.0.get(FLAGS).is_some_and(|flags| flags & RECOVERY_REQUIRED == 0 || flags & TWO_PHASE_COMMIT != 0)
     }
 
     fn commits(self) -> impl Iterator<Item = &'a [u8]> {
-        self.0.get(64..320).unwrap_or_default().chunks(128)
+        self.0.get(COMMITS..320).unwrap_or_default().chunks(128)
     }
 
     fn last_transaction(self) -> Option<u64> {
-        self.commits().filter_map(|commit| Some(u64::from_le_bytes(*commit.get(104..)?.first_chunk()?))).max()
+        self.commits().filter_map(transaction).max()
+    }
+
+    fn current_commit(self) -> Option<&'a [u8]> {
+        self.commits().nth(usize::from(self.0.get(FLAGS)? & SECOND_IS_CURRENT))
+    }
+
+    pub(crate) fn current_transaction(self) -> Option<u64> {
+        transaction(self.current_commit()?)
+    }
+
+    /// Returns a header that makes redb verify the current commit, and that has no other commit to fall back to.
+    pub(crate) fn without_fallback(self) -> Option<Vec<u8>> {
+        let commit = self.current_commit()?;
+        let mut header = [self.0.get(..COMMITS)?, commit, commit].concat();
+        *header.get_mut(FLAGS)? = RECOVERY_REQUIRED;
+        Some(header)
     }
 
     /// Checks that redb itself resized the file to `length`. Called when that length does not match the journal at `begin`.
@@ -58,6 +81,10 @@ impl<'a> Header<'a> {
         let is_newer = self.last_transaction() > recorded().filter_map(Header::last_transaction).max();
         if is_newer { Ok(true) } else { Err(Refusal::Diverged) }
     }
+}
+
+fn transaction(commit: &[u8]) -> Option<u64> {
+    Some(u64::from_le_bytes(*commit.get(104..)?.first_chunk()?))
 }
 
 /// Why a file cannot be opened either with or without its journal. The file is left unchanged.
@@ -123,6 +150,9 @@ mod tests {
         assert!(Header(&settled).is_settled() && !Header(&open).is_settled());
         assert!(Header(&open).last_transaction() > Header(&settled).last_transaction());
         assert!(Header(&open).last_transaction() < Some(100));
+        for header in [Header(&settled), Header(&open)] {
+            assert_eq!(header.current_transaction(), header.last_transaction());
+        }
         assert!(!Header(&open).has_overtaken(std::slice::from_ref(&settled)).unwrap());
         assert!(Header(&commit(false)).has_overtaken(&[settled]).unwrap());
         drop(database);

@@ -16,7 +16,7 @@ use kvdb_test_helpers::with;
 
 /// A disk in memory that outlives the store on it and fails on demand.
 #[derive(Clone, Debug, Default)]
-struct Disk(Arc<Shared>);
+pub(crate) struct Disk(Arc<Shared>);
 
 #[derive(Debug, Default)]
 struct Shared {
@@ -62,11 +62,19 @@ impl Shared {
 }
 
 impl Disk {
+    pub(crate) fn with(image: Vec<u8>) -> Self {
+        Self(Arc::new(Shared { bytes: Mutex::new(image), ..Shared::default() }))
+    }
+
+    pub(crate) fn image(&self) -> Vec<u8> {
+        self.0.bytes.lock().unwrap().clone()
+    }
+
     fn check(&self, flag: &AtomicBool, kind: io::ErrorKind) -> io::Result<()> {
         if flag.load(Ordering::SeqCst) { Err(kind.into()) } else { Ok(()) }
     }
 
-    async fn open(&self) -> kvdb_core::Result<RedbBackend> {
+    pub(crate) async fn open(&self) -> kvdb_core::Result<RedbBackend> {
         RedbBackend::open_with(self.clone(), config(), Arc::new(SystemClock::default())).await
     }
 }

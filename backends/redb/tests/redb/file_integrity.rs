@@ -181,11 +181,10 @@ async fn a_file_with_a_flipped_bit_is_refused_or_whole() {
     eprintln!("{refused} of {rounds} damaged files were refused, the others whole");
 }
 
-/// The file of a process that was killed has a journal. Only the last write in it can be missing: a power cut could have damaged
-/// it before it was acknowledged.
+/// The file of a process that was killed has a journal.
 #[tokio::test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs: linux; run: gate")]
-async fn a_journal_with_a_flipped_bit_is_refused_or_lacks_at_most_the_last_write() {
+async fn a_journal_with_a_flipped_bit_is_refused_or_whole() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("a.redb");
     let store = open_full(&path).await.unwrap();
@@ -207,9 +206,7 @@ async fn a_journal_with_a_flipped_bit_is_refused_or_lacks_at_most_the_last_write
         std::fs::write(&path, bad).unwrap();
         match open_full(&path).await {
             Ok(store) => {
-                let mut found = content(&store).await.unwrap();
-                found.entry("k59".to_owned()).or_insert_with(|| Bytes::from_static(b"v"));
-                assert!(found == expected, "byte {at}");
+                assert!(content(&store).await.unwrap() == expected, "byte {at}");
                 store.close().await.unwrap();
                 whole += 1;
             }

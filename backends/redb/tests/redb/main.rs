@@ -4,6 +4,7 @@
 
 mod disk_faults;
 mod file_integrity;
+mod journal_damage;
 mod restart;
 
 use std::path::Path;
