@@ -104,6 +104,7 @@ impl RedbBackend {
     /// * `StoreNotFound`: there is no store at `path`, and `create` is off.
     /// * `AlreadyOpen`: another handle or process has the file open.
     /// * `Corrupt`: the file is damaged or of another program. It is left as it is.
+    /// * `Unavailable`: the file cannot be locked. See [`RedbConfig::require_lock`].
     /// * `InvalidConfig`, `PermissionDenied`, `StorageFull` and `Unavailable`: errors of the system.
     pub async fn open(path: impl AsRef<Path>, config: RedbConfig) -> Result<Self> {
         Self::open_with_clock(path, config, Arc::new(SystemClock::default())).await
@@ -123,7 +124,8 @@ impl RedbBackend {
             backend.is_copy = true;
             return Ok(backend);
         }
-        Self::start(move || file::open(&at, cache, create), Some(path), config, clock).await
+        let lock = config.lock();
+        Self::start(move || file::open(&at, cache, create, lock), Some(path), config, clock).await
     }
 
     /// Opens the store on custom storage instead of a file, for example to inject faults in a test.

@@ -7,6 +7,8 @@ use kvdb_core::options::duration;
 use kvdb_mvcc::Retention;
 use serde::{Deserialize, Deserializer, de};
 
+use crate::journal::Lock;
+
 /// When a write is acknowledged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -55,6 +57,10 @@ pub struct RedbConfig {
     pub queue_bytes: usize,
     /// Whether other handles and processes on this machine can use the file at the same time. Default: off.
     pub shared: Sharing,
+    /// Whether opening fails on a disk that does not support file locks. Turn this off only if nothing else can open the
+    /// file, because a second handle would corrupt it. The handle then does not share the file, and still locks it where
+    /// it can. Default `true`.
+    pub require_lock: bool,
     /// The `timeout` that you pass to [`Handle::open`](kvdb_core::Handle::open). Here it limits how long opening
     /// waits for the owner of a shared file. Default 10 s.
     #[serde(skip)]
@@ -76,6 +82,7 @@ impl Default for RedbConfig {
             cached_rows: 128 << 10,
             queue_bytes: 64 << 20,
             shared: Sharing::Off,
+            require_lock: true,
             timeout: Duration::from_secs(10),
         }
     }
@@ -92,6 +99,10 @@ impl RedbConfig {
         Retention::new(self.history_revisions, self.history_age, self.history_bytes)
     }
 
+    pub(crate) const fn lock(&self) -> Lock {
+        if self.require_lock { Lock::Required } else { Lock::IfSupported }
+    }
+
     /// Returns whether the file is to be shared, given `shared` and the other options.
     ///
     /// # Errors
@@ -99,6 +110,8 @@ impl RedbConfig {
     pub(crate) fn is_shared(&self) -> Result<bool> {
         let obstacle = if self.durability == Durability::None {
             Some("`durability=none` could lose writes that other processes have seen")
+        } else if !self.require_lock {
+            Some("`require_lock=false` could give it several owners")
         } else if cfg!(not(unix)) {
             Some("sharing needs a Unix socket, which kvdb does not use on this system")
         } else {

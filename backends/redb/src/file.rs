@@ -42,12 +42,12 @@ impl Opened {
 const CLOSING: Duration = Duration::from_secs(5);
 
 /// Opens the database at `path` exclusively. With `create`, creates it if it is missing.
-pub(crate) fn open(path: &Path, cache_bytes: usize, create: bool) -> Result<Opened, Failure> {
+pub(crate) fn open(path: &Path, cache_bytes: usize, create: bool, lock: Lock) -> Result<Opened, Failure> {
     let until = Instant::now() + CLOSING;
     loop {
         // This is read before the attempt, because the other handle may close the file right after it.
         let is_shared = Here::is_shared(path);
-        match open_once(path, cache_bytes, create, Lock::IfSupported, |_| Ok(())) {
+        match open_once(path, cache_bytes, create, lock, |_| Ok(())) {
             Err(failure) if *failure.kind() == ErrorKind::AlreadyOpen && is_shared && Instant::now() < until => {
                 Here::wait(path);
             }

@@ -94,24 +94,39 @@ fn a_file_is_opened_and_shared_although_the_two_kinds_of_locks_conflict() {
 
 #[test]
 #[ignore = "needs: redb; run: gate"]
-fn a_disk_without_locks_is_refused_unless_the_file_is_not_shared() {
+fn a_disk_without_locks_is_refused_unless_no_lock_is_required() {
+    const UNLOCKED: &str = "redb:store.redb?require_lock=false";
     let mac = Mac::new();
-    let put = |store, errno: Errno| {
-        mac.command(store, &["put", "a", "1"]).env("LOCK_ERRNO", errno.raw_os_error().to_string()).output().unwrap()
+    let run = |store: &str, arguments: &[&str], errno: Errno| {
+        mac.command(store, arguments).env("LOCK_ERRNO", errno.raw_os_error().to_string()).output().unwrap()
     };
-    for errno in [Errno::NOSYS, Errno::OPNOTSUPP, Errno::INVAL, Errno::NOLCK] {
-        for store in [STORE, "redb:store.redb?shared=true"] {
+    let put = |store, errno| run(store, &["put", "a", "1"], errno);
+    let unsupported = [Errno::NOSYS, Errno::OPNOTSUPP];
+    for errno in unsupported.into_iter().chain([Errno::INVAL, Errno::NOLCK]) {
+        for store in ["redb:store.redb?shared=false", STORE, "redb:store.redb?shared=true"] {
             let error = error_of(&put(store, errno));
             assert!(error.contains("locking the file"), "{errno}: {error}");
+            assert_eq!(error.contains("`require_lock=false`"), unsupported.contains(&errno), "{errno}: {error}");
             assert_eq!(fs::read(mac.kvdb.path("store.redb")).unwrap(), b"");
             assert!(!has_socket(&mac.kvdb.path("")));
         }
     }
     // `ENOLCK` can be temporary, so another process may still hold a lock.
-    let error = error_of(&put("redb:store.redb?shared=false", Errno::NOLCK));
-    assert_eq!(fs::read(mac.kvdb.path("store.redb")).unwrap(), b"", "{error}");
-    let unshared = put("redb:store.redb?shared=false", Errno::NOSYS);
-    assert!(unshared.status.success(), "{unshared:?}");
+    let error = error_of(&put(UNLOCKED, Errno::NOLCK));
+    assert!(error.contains("locking the file"), "{error}");
+    let shared = put("redb:store.redb?require_lock=false&shared=true", Errno::NOSYS);
+    assert!(String::from_utf8_lossy(&shared.stderr).contains("remove `shared=true`"), "{shared:?}");
+    assert_eq!(fs::read(mac.kvdb.path("store.redb")).unwrap(), b"");
+
+    for errno in unsupported {
+        let unlocked = put(UNLOCKED, errno);
+        assert!(unlocked.status.success(), "{unlocked:?}");
+    }
+    // Copies and backups are private, so they need no lock.
+    let backup = run(UNLOCKED, &["backup", "backup.redb"], Errno::NOSYS);
+    assert!(backup.status.success(), "{backup:?}");
+    let copied = run("redb:backup.redb?copy=true", &["get", "a"], Errno::NOSYS);
+    assert!(copied.stdout.starts_with(b"1"), "{copied:?}");
 }
 
 #[test]
