@@ -20,7 +20,7 @@ use crate::{config, file, group};
 
 const CACHE_BYTES: usize = 16 << 20;
 
-/// Writes the store as it is now to a new file, history and leases included.
+/// Writes the store as it is now to a new file, including its history, history limits and leases.
 pub(crate) fn write(store: &FileStore, to: &Path) -> Result<()> {
     let target = Target::new(to)?;
     write_into(store, target.reopen()?).map_err(|failure| failure.at(&to.display().to_string()).error())?;
@@ -99,6 +99,8 @@ fn fill(store: &FileStore, database: &Database) -> Result<(), Failure> {
         ] {
             meta.insert(name, number).map_err(Failure::of)?;
         }
+        let history_limits = store.shared().history_limits;
+        history_limits.write(&mut meta)?;
         let mut log = transaction.open_table(LOG).map_err(Failure::of)?;
         let mut end = log.upper_bound_mut(std::ops::Bound::<(u64, u32)>::Unbounded).map_err(Failure::of)?;
         for row in view.iter().map_err(Failure::of)? {

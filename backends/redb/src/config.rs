@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use kvdb_core::backend::{Error, ErrorKind, Limits, Result};
 use kvdb_core::options::duration;
-use kvdb_mvcc::Retention;
 use serde::{Deserialize, Deserializer, de};
 
+use crate::format::millis;
+use crate::history::HistoryLimits;
 use crate::journal::Lock;
 
 /// When a write is acknowledged.
@@ -35,13 +36,14 @@ pub struct RedbConfig {
     /// When a write is acknowledged: `full` or `none`. Default `full`.
     pub durability: Durability,
     /// How many revisions of history to keep for watches and historical reads, subject to `history_bytes`. 0 means no
-    /// limit. Default 10,000.
-    pub history_revisions: u64,
+    /// limit. The file records the value for other handles. `None` uses the recorded value, or else 10,000.
+    pub history_revisions: Option<u64>,
     /// The maximum total size of replaced values in the history, regardless of the other limits. 0 means no limit. A watch
-    /// that falls further behind gets `Compacted`. Default 64 MiB.
-    pub history_bytes: u64,
-    /// How long history is kept; older history may be dropped even within `history_revisions`. Off by default.
-    #[serde(with = "duration::optional")]
+    /// that falls further behind gets `Compacted`. `None` uses the recorded value, or else 64 MiB.
+    pub history_bytes: Option<u64>,
+    /// How long history is kept; older history may be dropped even within `history_revisions`. Zero means no limit.
+    /// `None` uses the recorded value, or else no limit.
+    #[serde(deserialize_with = "some_duration")]
     pub history_age: Option<Duration>,
     /// The largest value in bytes. Default 16 MiB.
     pub max_value_bytes: usize,
@@ -73,8 +75,8 @@ impl Default for RedbConfig {
             create: true,
             copy: false,
             durability: Durability::Full,
-            history_revisions: 10_000,
-            history_bytes: 64 << 20,
+            history_revisions: None,
+            history_bytes: None,
             history_age: None,
             max_value_bytes: 16 << 20,
             list_life: Duration::from_secs(60),
@@ -95,8 +97,12 @@ impl RedbConfig {
         Limits { value_bytes, ..kvdb_mvcc::limits(self.max_value_bytes) }
     }
 
-    pub(crate) fn retention(&self) -> Retention {
-        Retention::new(self.history_revisions, self.history_age, self.history_bytes)
+    pub(crate) fn history_limits(&self) -> HistoryLimits {
+        HistoryLimits {
+            revisions: self.history_revisions,
+            bytes: self.history_bytes,
+            age_millis: self.history_age.map(millis),
+        }
     }
 
     pub(crate) const fn lock(&self) -> Lock {
@@ -127,6 +133,11 @@ impl RedbConfig {
             )),
         }
     }
+}
+
+/// Keeps a duration of zero, which differs from an option that is not set.
+fn some_duration<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Duration>, D::Error> {
+    duration::deserialize(from).map(Some)
 }
 
 /// Whether several handles can use a file at the same time.

@@ -30,6 +30,10 @@ pub(crate) const META_EPOCH: &str = "epoch";
 pub(crate) const META_COMPACTED: &str = "compacted";
 /// In `meta`: the store's revision at the last compaction, which may have deleted that revision's row.
 pub(crate) const META_REVISION: &str = "revision";
+/// In `meta`, if a handle has set them: the limits of the history. The age is in milliseconds, and 0 means no limit.
+pub(crate) const META_HISTORY_REVISIONS: &str = "history_revisions";
+pub(crate) const META_HISTORY_BYTES: &str = "history_bytes";
+pub(crate) const META_HISTORY_AGE: &str = "history_age";
 
 /// The length of a value in the log, which is all that the index keeps of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -12,6 +12,7 @@ use crate::disk_space::deletion_bytes;
 use crate::error::Failure;
 use crate::file::Opened;
 use crate::format::{LEASES, LOG, META, META_COMPACTED, META_REVISION, Stored, encode, millis, since_epoch};
+use crate::history::HistoryLimits;
 use crate::request::{Request, Response};
 use crate::store::{FileStore, LogView, Phase, read_value};
 
@@ -19,12 +20,14 @@ use crate::store::{FileStore, LogView, Phase, read_value};
 pub(crate) struct Plan {
     staged: Staged,
     prune: Option<Prune>,
+    /// New history limits to record.
+    pub(crate) limits: Option<HistoryLimits>,
     responses: Vec<Response>,
 }
 
 impl Plan {
     pub(crate) fn writes(&self) -> bool {
-        !self.staged.is_empty() || self.prune.is_some()
+        !self.staged.is_empty() || self.prune.is_some() || self.limits.is_some()
     }
 
     /// Returns how many bytes the plan's deletions add to the log, or `None` if the plan writes nothing.
@@ -33,14 +36,14 @@ impl Plan {
         self.writes().then(|| deletion_bytes(keys.clone().count(), keys.sum()))
     }
 
-    /// Rejects the plan's requests and discards its writes, but keeps its compaction.
+    /// Rejects the plan's requests and discards its writes, but keeps its compaction and its history limits.
     pub(crate) fn refuse(self, store: &FileStore, why: fn() -> Error) -> Self {
         self.responses.into_iter().for_each(|response| response.refuse(why()));
         // Leases must still expire. Expiry loads no values.
         let published = store.shared();
         let mut stage = Stage::new(&published.index, store.clock().now(), &|_| Ok(Bytes::new()));
         stage.expire();
-        Self { staged: stage.finish(), prune: self.prune, responses: Vec::new() }
+        Self { staged: stage.finish(), prune: self.prune, limits: self.limits, responses: Vec::new() }
     }
 
     /// Returns the rows to remove from the file, if the plan includes a compaction.
@@ -64,13 +67,13 @@ struct Prune {
 /// others. Responses to compaction requests are added to `compactions`.
 pub(crate) fn evaluate(
     store: &FileStore,
-    retention: &mut Retention,
+    retention: Option<&mut Retention>,
     requests: Vec<Request>,
     compactions: &mut Vec<Response>,
 ) -> Plan {
     let now = store.clock().now();
     let mut responses = Vec::with_capacity(requests.len());
-    let due = retention.due(&store.shared().index.mvcc, || now);
+    let due = retention.and_then(|retention| retention.due(&store.shared().index.mvcc, || now));
     let asked = requests.iter().filter_map(|request| match request {
         Request::Compact { before, .. } => Some(*before),
         _ => None,
@@ -98,10 +101,10 @@ pub(crate) fn evaluate(
                 compactions.push(Response::new(reply, published.index.mvcc.check_not_future(before)));
                 continue;
             }
-            Request::Wake | Request::Close => continue,
+            Request::RaiseLimits(_) | Request::DeferLimits(_) | Request::Wake | Request::Close => continue,
         });
     }
-    Plan { staged: stage.finish(), prune, responses }
+    Plan { staged: stage.finish(), prune, limits: None, responses }
 }
 
 /// Selects the old versions to delete. New reads of them are rejected immediately, so that none can start before the
@@ -124,11 +127,11 @@ pub(crate) fn carry_out(
     durability: config::Durability,
     plan: Plan,
 ) -> Result<(), Failure> {
-    let Plan { mut staged, prune, responses } = plan;
-    let work = if staged.is_empty() && prune.is_none() {
+    let Plan { mut staged, prune, limits, responses } = plan;
+    let work = if staged.is_empty() && prune.is_none() && limits.is_none() {
         Ok(None)
     } else {
-        commit(&opened.database, durability, &staged, prune.as_ref(), store.clock())
+        commit(&opened.database, durability, &staged, prune.as_ref(), limits, store.clock())
             .and_then(|view| opened.seal().map(|()| Some(view)))
     };
     match work {
@@ -154,6 +157,7 @@ fn commit(
     durability: config::Durability,
     staged: &Staged,
     prune: Option<&Prune>,
+    limits: Option<HistoryLimits>,
     clock: &dyn Clock,
 ) -> Result<LogView, Failure> {
     let mut transaction = database.begin_write().map_err(Failure::of)?;
@@ -163,6 +167,9 @@ fn commit(
         let mut meta = transaction.open_table(META).map_err(Failure::of)?;
         meta.insert(META_COMPACTED, u128::from(prune.compacted.get())).map_err(Failure::of)?;
         meta.insert(META_REVISION, u128::from(prune.revision.get())).map_err(Failure::of)?;
+    }
+    if let Some(limits) = limits {
+        limits.write(&mut transaction.open_table(META).map_err(Failure::of)?)?;
     }
     transaction.commit().map_err(Failure::of)?;
     view(database)

@@ -11,6 +11,7 @@ mod error;
 mod file;
 mod format;
 mod group;
+mod history;
 mod journal;
 mod place;
 mod request;

@@ -10,6 +10,7 @@ use kvdb_core::backend::{
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use crate::error::Failure;
+use crate::history::HistoryLimits;
 
 /// Where the result goes. If the caller has cancelled, the request is still carried out.
 pub(crate) type Reply<T> = oneshot::Sender<Result<T>>;
@@ -42,6 +43,12 @@ pub(crate) enum Request {
         before: Revision,
         reply: Reply<()>,
     },
+    /// A peer with these history limits has connected.
+    #[cfg_attr(not(unix), expect(dead_code, reason = "only a shared file has peers"))]
+    RaiseLimits(HistoryLimits),
+    /// A peer with these history limits is about to write.
+    #[cfg_attr(not(unix), expect(dead_code, reason = "only a shared file has peers"))]
+    DeferLimits(HistoryLimits),
     /// Check the clock and the file again.
     Wake,
     /// Finish the requests before this one, then end.
@@ -69,7 +76,7 @@ impl Request {
             Self::Commit { batch, .. } => !batch.ops.is_empty(),
             Self::Txn { txn, .. } => has_write(txn),
             Self::Grant { .. } | Self::KeepAlive { .. } | Self::Revoke { .. } => true,
-            Self::Compact { .. } | Self::Wake | Self::Close => false,
+            Self::Compact { .. } | Self::RaiseLimits(_) | Self::DeferLimits(_) | Self::Wake | Self::Close => false,
         }
     }
 }
@@ -204,6 +211,6 @@ pub(crate) fn refuse(request: Request, why: impl Fn() -> Error) {
         Request::Grant { reply, .. } => drop(reply.send(Err(why()))),
         Request::KeepAlive { reply, .. } => drop(reply.send(Err(why()))),
         Request::Revoke { reply, .. } | Request::Compact { reply, .. } => drop(reply.send(Err(why()))),
-        Request::Wake | Request::Close => {}
+        Request::RaiseLimits(_) | Request::DeferLimits(_) | Request::Wake | Request::Close => {}
     }
 }

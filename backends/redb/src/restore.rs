@@ -14,16 +14,26 @@ use crate::format::{
     since_epoch,
 };
 use crate::group::{self, Garbage};
+use crate::history::HistoryLimits;
 use crate::store::Facts;
 
-/// Reads the whole log. In the same transaction, expires overdue leases and increments the epoch. Also returns the
-/// compacted rows that have not been deleted yet.
-pub(crate) fn restore(database: &Database, clock: &dyn Clock) -> Result<(Index<Stored>, Facts, Garbage), Failure> {
+pub(crate) struct Restored {
+    pub(crate) index: Index<Stored>,
+    pub(crate) facts: Facts,
+    pub(crate) history_limits: HistoryLimits,
+    /// The compacted rows that have not been deleted yet.
+    pub(crate) garbage: Garbage,
+}
+
+/// Reads the whole log. In the same transaction, expires overdue leases, increments the epoch, and raises the recorded
+/// history limits to `own_limits`.
+pub(crate) fn restore(database: &Database, own_limits: HistoryLimits, clock: &dyn Clock) -> Result<Restored, Failure> {
     let fresh = file::is_empty(database)?;
     let mut transaction = database.begin_write().map_err(Failure::of)?;
     // Always sync, regardless of the configured durability, because an epoch must never be reused.
     group::set_durability(&mut transaction, config::Durability::Full)?;
     let (facts, revision, compacted) = meta(&transaction, fresh)?;
+    let history_limits = raise_history_limits(&transaction, own_limits)?;
     let mut index = Index::restore(revision, compacted);
     let garbage = read_log(&transaction, &mut index)?;
     read_leases(&transaction, &mut index, clock)?;
@@ -35,7 +45,14 @@ pub(crate) fn restore(database: &Database, clock: &dyn Clock) -> Result<(Index<S
     group::write(&transaction, &staged, &[], clock)?;
     transaction.commit().map_err(Failure::of)?;
     index.apply(staged);
-    Ok((index, facts, garbage))
+    Ok(Restored { index, facts, history_limits, garbage })
+}
+
+fn raise_history_limits(transaction: &WriteTransaction, own: HistoryLimits) -> Result<HistoryLimits, Failure> {
+    let mut meta = transaction.open_table(META).map_err(Failure::of)?;
+    let limits = HistoryLimits::read(&meta)?.raised_to(own);
+    limits.write(&mut meta)?;
+    Ok(limits)
 }
 
 fn meta(transaction: &WriteTransaction, fresh: bool) -> Result<(Facts, Revision, Revision), Failure> {

@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use crate::config::RedbConfig;
 use crate::error::Failure;
 use crate::format::{FORMAT, Stored, value_of};
+use crate::history::HistoryLimits;
 use crate::request::{Lost, Queue, Reply, Request};
 use crate::row_cache::RowCache;
 
@@ -40,6 +41,8 @@ pub(crate) struct FileStore {
 pub(crate) struct Published {
     pub(crate) index: Index<Stored>,
     pub(crate) phase: Phase,
+    /// The limits that a backup records.
+    pub(crate) history_limits: HistoryLimits,
 }
 
 pub(crate) enum Phase {
@@ -84,11 +87,12 @@ impl FileStore {
         clock: Arc<dyn Clock>,
         queue: Queue,
         facts: Facts,
+        history_limits: HistoryLimits,
         (index, view): (Index<Stored>, LogView),
     ) -> Self {
         Self {
             watchers: Arc::clone(&index.watchers),
-            published: RwLock::new(Published { index, phase: Phase::Open(view) }),
+            published: RwLock::new(Published { index, phase: Phase::Open(view), history_limits }),
             rows: RowCache::new(config.cached_rows),
             clock,
             queue,

@@ -9,7 +9,7 @@ use std::thread::{Builder, JoinHandle};
 use std::time::{Duration, Instant};
 
 use kvdb_core::backend::{Error, ErrorKind, Gate, Result};
-use kvdb_mvcc::{Clock, Retention, Store};
+use kvdb_mvcc::{Clock, Store};
 use tokio::sync::oneshot;
 
 use crate::config::{Durability, RedbConfig};
@@ -17,10 +17,11 @@ use crate::disk_space::{DiskSpace, deletion_bytes};
 use crate::error::Failure;
 use crate::file::{Here, Opened};
 use crate::group::{self, Garbage};
+use crate::history::History;
 #[cfg(target_os = "linux")]
 use crate::place::notice::Notice;
 use crate::request::{Queue, Request, Response, refuse};
-use crate::restore::restore;
+use crate::restore::{Restored, restore};
 use crate::shrink::{Shrinker, shrink};
 use crate::store::{FileStore, Phase};
 
@@ -102,10 +103,7 @@ struct Writer {
     opened: Opened,
     store: Arc<FileStore>,
     queue: Receiver<Request>,
-    retention: Retention,
-    /// The configured history limits, which take effect at the first write request. A read-only process must not apply its
-    /// own limits to another program's history.
-    deferred_retention: Option<Retention>,
+    history: History,
     durability: Durability,
     /// Transactions since the last sync, with [`Durability::None`].
     unsynced: u32,
@@ -135,14 +133,15 @@ impl Writer {
         let mut opened = open()?;
         // Without this check, a copy of a live file or a flipped bit could silently lose keys.
         opened.database.check_integrity().map_err(|error| place(Failure::of(error)))?;
-        let (index, mut facts, garbage) = restore(&opened.database, &*clock).map_err(place)?;
+        let Restored { index, mut facts, history_limits, garbage } =
+            restore(&opened.database, config.history_limits(), &*clock).map_err(place)?;
         facts.path = path.map(str::to_owned);
         let view = group::view(&opened.database).map_err(place)?;
         if let Some(place) = &opened.place {
             place.remember();
         }
         let (sender, queue) = Queue::new(config.queue_bytes);
-        let store = Arc::new(FileStore::new(config, Arc::clone(&clock), sender, facts, (index, view)));
+        let store = Arc::new(FileStore::new(config, Arc::clone(&clock), sender, facts, history_limits, (index, view)));
         let weak = Arc::downgrade(&store);
         clock.on_change(Box::new(move || {
             if let Some(store) = weak.upgrade() {
@@ -154,8 +153,7 @@ impl Writer {
             opened,
             store,
             queue,
-            retention: Retention::new(0, None, 0),
-            deferred_retention: Some(config.retention()),
+            history: History::new(history_limits, config.history_limits()),
             durability: config.durability,
             unsynced: 0,
             sync_deadline: None,
@@ -245,7 +243,14 @@ impl Writer {
 
     /// Executes a group of requests. If the disk is full, rejects those that add data.
     fn write(&mut self, mut requests: Vec<Request>) -> Result<(), Failure> {
-        let mut starts_pruning = self.deferred_retention.is_some() && requests.iter().any(Request::is_write);
+        for request in &requests {
+            match request {
+                Request::RaiseLimits(limits) => self.history.raise(*limits),
+                Request::DeferLimits(limits) => self.history.defer(*limits),
+                _ => {}
+            }
+        }
+        let mut starts_pruning = self.history.has_deferred() && requests.iter().any(Request::is_write);
         let (deletion, mut durability) = (self.bytes_to_delete_all(), self.durability);
         if let Some(space) = &mut self.space {
             let adds = requests.iter().map(Request::adds).sum();
@@ -262,10 +267,16 @@ impl Writer {
                 }
             }
         }
-        if let Some(retention) = self.deferred_retention.take_if(|_| starts_pruning) {
-            self.retention = retention;
+        if starts_pruning {
+            self.history.apply_deferred();
         }
-        let mut plan = group::evaluate(&self.store, &mut self.retention, requests, &mut self.compactions);
+        let mut plan = group::evaluate(&self.store, self.history.retention(), requests, &mut self.compactions);
+        // On a full disk, the limits wait for another commit, because a failure to record them would end the store.
+        if !self.history.is_recorded() && (plan.writes() || self.has_room_to_commit()?) {
+            let limits = self.history.record();
+            self.store.exclusive().history_limits = limits;
+            plan.limits = Some(limits);
+        }
         if let (Some(space), Some(deletion)) = (&mut self.space, plan.deletion_bytes()) {
             if let Some(rows) = plan.garbage() {
                 if !self.garbage.is_empty() || !space.can_remove_at_once(rows.len()) {
@@ -285,6 +296,10 @@ impl Writer {
         self.remove_garbage()?;
         self.space.iter_mut().for_each(DiskSpace::reclaim);
         Ok(())
+    }
+
+    fn has_room_to_commit(&mut self) -> Result<bool, Failure> {
+        self.space.as_mut().map_or(Ok(true), |space| space.has_room_to_prune(&self.opened.database))
     }
 
     /// Keeps track of the transactions that await a sync. A durable commit syncs the earlier ones, too.

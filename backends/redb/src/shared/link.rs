@@ -15,6 +15,7 @@ use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 use super::socket;
 use super::wire::{self, Call, Frames, Reply, Request, Response, VERSION, WINDOW, Welcome};
 use crate::error::Failure;
+use crate::history::HistoryLimits;
 
 /// Each pending call's reply queue. Replies carry their flow-control cost, and the window bounds each queue.
 type Waiting = HashMap<u64, UnboundedSender<(usize, Reply)>>;
@@ -54,11 +55,16 @@ pub(super) fn silent(owner: &str) -> Failure {
 }
 
 impl Connection {
-    /// Proves write access to the file, and waits until the owner has loaded the store.
+    /// Proves write access to the file, waits until the owner has loaded the store, and queues the history limits.
     ///
     /// # Errors
     /// `Unsupported` if the owner has another version of the protocol.
-    pub(super) async fn open(stream: UnixStream, owner: String, file: &File) -> io::Result<Self> {
+    pub(super) async fn open(
+        stream: UnixStream,
+        owner: String,
+        file: &File,
+        limits: HistoryLimits,
+    ) -> io::Result<Self> {
         socket::prove(&stream, file).await?;
         let (read, write) = stream.into_split();
         let mut frames = wire::frames(read);
@@ -70,15 +76,19 @@ impl Connection {
             );
             return Err(io::Error::new(io::ErrorKind::Unsupported, message));
         }
+        let (welcome, accepts) = wire::decode_welcome(&welcome)?;
         let (sender, requests) = mpsc::unbounded_channel();
         let link = Link {
             owner,
-            welcome: wire::decode(&welcome)?,
+            welcome,
             requests: sender,
             waiting: Mutex::new(Some(HashMap::new())),
             end: OnceLock::new(),
             calls: AtomicU64::new(0),
         };
+        if accepts.history_limits && limits != HistoryLimits::default() {
+            link.send(&Request::HistoryLimits(limits));
+        }
         Ok(Self { link: Arc::new(link), frames, write: Some(write), requests })
     }
 

@@ -304,8 +304,9 @@ impl Seeker {
         };
         let (stream, owner) = Address::of(&self.path, &file)?.connect(&file).await?;
         self.state.role.send_replace(Role::Seeking(silent(&owner).at(&self.path.display().to_string())));
+        let limits = self.config.history_limits();
         let connection = tokio::select! {
-            connection = self.hand_overs.during(Connection::open(stream, owner, &file)) => connection?,
+            connection = self.hand_overs.during(Connection::open(stream, owner, &file, limits)) => connection?,
             () = self.state.closed() => return Err(io::ErrorKind::Interrupted.into()),
         };
         self.remember(file)?;

@@ -18,9 +18,10 @@ use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, timeout};
 
 use super::socket::{self, Socket};
-use super::wire::{self, Call, Frames, Reply, Request, Response, VERSION, WINDOW, Welcome};
+use super::wire::{self, Accepts, Call, Frames, Reply, Request, Response, VERSION, WINDOW, Welcome};
 use crate::error::Failure;
-use crate::{RedbBackend, RedbConfig, backup};
+use crate::history::HistoryLimits;
+use crate::{RedbBackend, RedbConfig, backup, request};
 
 /// How long a peer has to prove access (`ADMISSION`), and to read its last replies when the owner closes (`LINGER`).
 const ADMISSION: Duration = Duration::from_secs(10);
@@ -122,10 +123,17 @@ async fn serve_peer(backend: Arc<RedbBackend>, stream: UnixStream, file: Metadat
     }
     let (read, write) = stream.into_split();
     let (replies, mut queue) = mpsc::channel(REPLIES);
-    let mut peer = Peer { backend, replies, calls: JoinSet::new(), streams: JoinSet::new(), windows: HashMap::new() };
+    let mut peer = Peer {
+        backend,
+        replies,
+        calls: JoinSet::new(),
+        streams: JoinSet::new(),
+        windows: HashMap::new(),
+        limits: None,
+    };
     let calls = async move {
         let welcome = Welcome { version: VERSION, store: store.facts().store, epoch: store.facts().epoch };
-        let _ = peer.replies.send(wire::encode(&welcome)).await;
+        let _ = peer.replies.send(wire::encode(&(welcome, Accepts { history_limits: true }))).await;
         tokio::select! {
             biased;
             () = store.ended() => {}
@@ -153,6 +161,8 @@ struct Peer {
     /// Each task returns its call id.
     streams: JoinSet<u64>,
     windows: HashMap<u64, (Arc<Semaphore>, tokio::task::AbortHandle)>,
+    /// The peer's history limits, until its first write.
+    limits: Option<HistoryLimits>,
 }
 
 impl Peer {
@@ -171,11 +181,18 @@ impl Peer {
                     room.send(encode(id, single(&self.backend, call).await));
                 }
                 Request::Call(id, call) => {
+                    if let Some(limits) = self.limits.take_if(|_| call.is_write()) {
+                        self.backend.store().queue().send(request::Request::DeferLimits(limits));
+                    }
                     if self.calls.len() >= CALLS {
                         self.calls.join_next().await.transpose()?;
                     }
                     let (backend, replies) = (Arc::clone(&self.backend), self.replies.clone());
                     self.calls.spawn(async move { drop(replies.send(encode(id, single(&backend, call).await)).await) });
+                }
+                Request::HistoryLimits(limits) => {
+                    self.backend.store().queue().send(request::Request::RaiseLimits(limits));
+                    self.limits = Some(limits);
                 }
                 Request::More(id, bytes) => {
                     self.windows.get(&id).iter().for_each(|(window, _)| window.add_permits(bytes.min(WINDOW)))

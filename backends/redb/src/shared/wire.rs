@@ -17,6 +17,9 @@ use serde::{Deserialize, Serialize};
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio_util::codec::{FramedRead, FramedWrite, LengthDelimitedCodec};
 
+use crate::history::HistoryLimits;
+use crate::request::has_write;
+
 /// The protocol version. Raise it if the encoding of a message changes, including the `kvdb_core` types in it. A peer
 /// refuses an owner of another version, so all processes that share a file must then be upgraded together.
 pub(super) const VERSION: u32 = 1;
@@ -38,13 +41,22 @@ pub(super) struct Welcome {
     pub(super) epoch: u128,
 }
 
-/// Every request carries the call id that the peer assigned.
+/// The optional requests that the owner accepts. This follows the [`Welcome`] in the same frame. Releases before 0.2.0
+/// neither send nor read it, and disconnect a peer whose request they do not know.
+#[derive(Debug, Default, Deserialize, Serialize)]
+pub(super) struct Accepts {
+    pub(super) history_limits: bool,
+}
+
+/// A request about a call carries the id that the peer assigned to the call.
 #[derive(Debug, Deserialize, Serialize)]
 pub(super) enum Request {
     Call(u64, Call),
     /// Credits this many bytes back to the stream's window.
     More(u64, usize),
     Cancel(u64),
+    /// The peer's history limits, if it sets any. They precede its calls.
+    HistoryLimits(HistoryLimits),
 }
 
 #[derive(Debug, Deserialize, Serialize)]
@@ -66,6 +78,18 @@ impl Call {
     /// Returns whether the call has several replies, ending with `Done` or `Failed`.
     pub(super) const fn is_stream(&self) -> bool {
         matches!(self, Self::List(..) | Self::Watch(_) | Self::Backup)
+    }
+
+    /// Returns whether the call changes a key or a lease.
+    pub(super) fn is_write(&self) -> bool {
+        match self {
+            Self::Commit(batch) => !batch.ops.is_empty(),
+            Self::Txn(txn) => has_write(txn),
+            Self::Grant(_) | Self::KeepAlive(_) | Self::Revoke(_) => true,
+            Self::Get(..) | Self::LeaseInfo(_) | Self::Compact(_) | Self::List(..) | Self::Watch(_) | Self::Backup => {
+                false
+            }
+        }
     }
 
     /// The retry class of the call if its reply is lost.
@@ -208,6 +232,12 @@ pub(super) fn decode<T: DeserializeOwned>(frame: &[u8]) -> io::Result<T> {
     postcard::from_bytes(frame).map_err(io::Error::other)
 }
 
+/// Decodes the owner's first frame.
+pub(super) fn decode_welcome(frame: &[u8]) -> io::Result<(Welcome, Accepts)> {
+    let (welcome, rest) = postcard::take_from_bytes(frame).map_err(io::Error::other)?;
+    Ok((welcome, if rest.is_empty() { Accepts::default() } else { decode(rest)? }))
+}
+
 #[cfg(test)]
 mod tests {
     use kvdb_core::backend::{
@@ -277,7 +307,19 @@ mod tests {
         assert_eq!((VERSION, bytes.len(), crc32fast::hash(&bytes)), (1, 290, 1_956_455_404));
     }
 
-    /// The variants that the test above lacks. Postcard sends the position of a variant, so a new one must come last.
+    #[test]
+    fn either_end_may_lack_the_optional_requests() {
+        let welcome = || Welcome { version: VERSION, store: 5, epoch: 6 };
+        assert!(!decode_welcome(&encode(&welcome())).unwrap().1.history_limits);
+        let frame = encode(&(welcome(), Accepts { history_limits: true }));
+        assert_eq!(frame, [1, 5, 6, 1].as_slice());
+        assert!(decode_welcome(&frame).unwrap().1.history_limits);
+        assert_eq!(decode::<Welcome>(&frame).unwrap().epoch, 6);
+        let limits = HistoryLimits { revisions: Some(7), bytes: None, age_millis: Some(0) };
+        assert_eq!(encode(&Request::HistoryLimits(limits)), [3, 1, 7, 0, 1, 0].as_slice());
+    }
+
+    /// The variants that the first test lacks. Postcard sends the position of a variant, so a new one must come last.
     #[test]
     fn the_other_variants_of_version_1_keep_their_bytes() {
         #[track_caller]

@@ -4,6 +4,7 @@
 
 mod disk_faults;
 mod file_integrity;
+mod history_limits;
 mod journal_damage;
 mod restart;
 

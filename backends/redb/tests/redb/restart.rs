@@ -83,7 +83,7 @@ async fn compaction_survives_and_takes_no_revision_back() {
 async fn the_log_keeps_no_more_than_the_history() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("a.redb");
-    let bounded = with!(config(), history_revisions = 50);
+    let bounded = with!(config(), history_revisions = Some(50));
     let store = RedbBackend::open(&path, bounded).await.unwrap();
     write(&store, vec![put("once", "v")]).await;
     for _ in 0..400 {
