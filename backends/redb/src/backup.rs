@@ -28,7 +28,7 @@ pub(crate) fn write(store: &FileStore, to: &Path) -> Result<()> {
 }
 
 fn write_into(store: &FileStore, file: File) -> Result<(), Failure> {
-    fill(store, &file::database(file, CACHE_BYTES).map_err(Failure::of)?)
+    fill(store, &file::open_private(file, CACHE_BYTES)?.database)
 }
 
 /// Like [`write`], but writes to an anonymous file and returns it rewound.
@@ -141,8 +141,7 @@ pub(crate) fn open_copy(from: &Path, cache_bytes: usize) -> Result<Opened> {
         let mut file = scratch(source.metadata().map_err(reading)?.len()).map_err(in_scratch)?;
         io::copy(&mut source, &mut file).map_err(in_scratch)?;
         let Some(damage) = damage(file.try_clone().map_err(in_scratch)?)? else {
-            let database = file::database(file, cache_bytes).map_err(|error| Failure::of(error).at(SCRATCH).error())?;
-            return Ok(Opened { database, place: None });
+            return file::open_private(file, cache_bytes).map_err(|failure| failure.at(SCRATCH).error());
         };
         // The file has not changed since the last attempt began, so the next copy would be the same.
         if before.is_some() && modified() == before {
@@ -160,9 +159,8 @@ pub(crate) fn open_copy(from: &Path, cache_bytes: usize) -> Result<Opened> {
 
 /// Checks a copy's integrity, and returns the failure if it is corrupt.
 fn damage(copy: File) -> Result<Option<Failure>> {
-    let opened = file::database(copy, CACHE_BYTES).and_then(|mut database| database.check_integrity());
-    match opened.map_err(Failure::of) {
-        Ok(_) => Ok(None),
+    match file::open_private(copy, CACHE_BYTES).and_then(|mut opened| opened.verify()) {
+        Ok(()) => Ok(None),
         Err(failure) if *failure.kind() == ErrorKind::Corrupt => Ok(Some(failure)),
         Err(failure) => Err(failure.error()),
     }

@@ -12,20 +12,38 @@ use std::time::{Duration, Instant};
 
 use kvdb_core::backend::ErrorKind;
 use redb::backends::FileBackend;
-use redb::{Builder, Database, DatabaseError, ReadableDatabase, TableHandle};
+use redb::{Builder, Database, DatabaseError, ReadableDatabase, StorageBackend, TableHandle};
 
 use crate::error::Failure;
 use crate::format::{LEASES, LOG, META};
 use crate::journal::{Journaled, Lock, Storage};
 use crate::place::Place;
+use crate::watermark;
 
 pub(crate) struct Opened {
     pub(crate) database: Database,
+    /// The storage below the database and its journal.
+    pub(crate) storage: Arc<dyn StorageBackend>,
     /// `None` for a storage that is not a file.
     pub(crate) place: Option<Arc<Place>>,
 }
 
 impl Opened {
+    fn new(
+        journaled: Journaled<impl Storage>,
+        place: Option<Arc<Place>>,
+        cache_bytes: usize,
+    ) -> Result<Self, DatabaseError> {
+        let storage = journaled.storage();
+        Ok(Self { database: builder(cache_bytes).create_with_backend(journaled)?, storage, place })
+    }
+
+    /// Verifies all checksums. Without this, a copy of a live file or a flipped bit could silently lose keys.
+    pub(crate) fn verify(&mut self) -> Result<(), Failure> {
+        self.database.check_integrity().map_err(Failure::of)?;
+        watermark::check(self)
+    }
+
     /// Fails once the file is no longer at its path.
     pub(crate) fn check(&self) -> Result<(), Failure> {
         self.place.as_ref().map_or(Ok(()), |place| place.check())
@@ -81,7 +99,7 @@ pub(crate) fn open_once(
     }
     let place = Place::new(path, &file).map_err(failed)?;
     let path = path.to_owned();
-    let opened = locked(&file, Some(Arc::clone(&place)), cache_bytes, lock, move |file| {
+    let opened = locked(&file, Some(place), cache_bytes, lock, move |file| {
         refuse_foreign(file, create)?;
         when_locked(file)?;
         if file.metadata().is_ok_and(|found| found.len() == 0) {
@@ -89,7 +107,7 @@ pub(crate) fn open_once(
         }
         Ok(())
     });
-    Ok(Opened { database: opened.map_err(name)?, place: Some(place) })
+    opened.map_err(name)
 }
 
 /// Opens or creates a database in a file. Calls `prepare` after redb has locked the file, but before redb reads it.
@@ -99,9 +117,9 @@ fn locked(
     cache_bytes: usize,
     lock: Lock,
     prepare: impl FnOnce(&File) -> Result<(), Failure> + Send + 'static,
-) -> Result<Database, Failure> {
+) -> Result<Opened, Failure> {
     let duplicate = || file.try_clone().map_err(redb::Error::Io).map_err(Failure::of);
-    let storage = Journaled::new(FileBackend::new(duplicate()?).map_err(Failure::of)?, place);
+    let storage = Journaled::new(FileBackend::new(duplicate()?).map_err(Failure::of)?, place.clone());
     let file = duplicate()?;
     // redb can only propagate an `io::Error`, so keep the original failure here.
     let refusal = Arc::new(OnceLock::new());
@@ -109,7 +127,7 @@ fn locked(
     let storage = storage.when_locked(lock, move || {
         prepare(&file).map_err(|failure| io::Error::other(noted.get_or_init(|| failure).error()))
     });
-    let opened = builder(cache_bytes).create_with_backend(storage);
+    let opened = Opened::new(storage, place, cache_bytes);
     opened.map_err(|error| refusal.get().cloned().unwrap_or_else(|| Failure::of(error)))
 }
 
@@ -123,14 +141,12 @@ pub(crate) fn if_free(file: &File, act: impl FnOnce() + Send + 'static) {
 }
 
 pub(crate) fn open_with(storage: impl Storage, cache_bytes: usize) -> Result<Opened, Failure> {
-    let storage = Journaled::new(storage, None);
-    let database = builder(cache_bytes).create_with_backend(storage).map_err(Failure::of)?;
-    Ok(Opened { database, place: None })
+    Opened::new(Journaled::new(storage, None), None, cache_bytes).map_err(Failure::of)
 }
 
 /// Opens or creates a database in a private file, such as a copy.
-pub(crate) fn database(file: File, cache_bytes: usize) -> Result<Database, DatabaseError> {
-    builder(cache_bytes).create_with_backend(Journaled::new(FileBackend::new(file)?, None))
+pub(crate) fn open_private(file: File, cache_bytes: usize) -> Result<Opened, Failure> {
+    open_with(FileBackend::new(file).map_err(Failure::of)?, cache_bytes)
 }
 
 /// Syncs a new file's directory entry. Errors are ignored, because some systems cannot open directories.

@@ -15,6 +15,7 @@ use crate::format::{LEASES, LOG, META, META_COMPACTED, META_REVISION, Stored, en
 use crate::history::HistoryLimits;
 use crate::request::{Request, Response};
 use crate::store::{FileStore, LogView, Phase, read_value};
+use crate::watermark;
 
 /// The writes and responses for a group of requests.
 pub(crate) struct Plan {
@@ -132,7 +133,7 @@ pub(crate) fn carry_out(
         Ok(None)
     } else {
         commit(&opened.database, durability, &staged, prune.as_ref(), limits, store.clock())
-            .and_then(|view| opened.seal().map(|()| Some(view)))
+            .and_then(|view| seal(opened, durability, &staged).map(|()| Some(view)))
     };
     match work {
         Ok(view) => {
@@ -173,6 +174,15 @@ fn commit(
     }
     transaction.commit().map_err(Failure::of)?;
     view(database)
+}
+
+/// Makes a commit ready to be acknowledged.
+fn seal(opened: &Opened, durability: config::Durability, staged: &Staged) -> Result<(), Failure> {
+    opened.seal()?;
+    match staged.rows.last() {
+        Some(row) if durability == config::Durability::Full => watermark::raise(opened, row.meta.modified.get()),
+        _ => Ok(()),
+    }
 }
 
 /// Syncs everything that was committed so far.

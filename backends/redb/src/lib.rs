@@ -24,6 +24,7 @@ mod shared;
 mod shrink;
 mod store;
 mod trial;
+mod watermark;
 mod writer;
 
 pub use backend::{FACTORY, RedbBackend};

@@ -131,8 +131,7 @@ impl Writer {
     ) -> Result<Self, Failure> {
         let place = |failure: Failure| failure.at(path.unwrap_or("the storage"));
         let mut opened = open()?;
-        // Without this check, a copy of a live file or a flipped bit could silently lose keys.
-        opened.database.check_integrity().map_err(|error| place(Failure::of(error)))?;
+        opened.verify().map_err(place)?;
         let Restored { index, mut facts, history_limits, garbage } =
             restore(&opened.database, config.history_limits(), &*clock).map_err(place)?;
         facts.path = path.map(str::to_owned);

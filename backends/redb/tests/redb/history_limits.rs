@@ -114,7 +114,7 @@ async fn the_age_is_recorded_until_it_is_set_to_zero() {
 }
 
 #[tokio::test]
-async fn the_limits_are_stored_as_in_the_fixture() {
+async fn the_limits_and_the_watermark_are_stored_as_in_the_fixture() {
     fn recorded(path: &Path) -> [u128; 3] {
         use redb::ReadableDatabase as _;
         let database = redb::Database::open(path).unwrap();
@@ -130,6 +130,12 @@ async fn the_limits_are_stored_as_in_the_fixture() {
     std::fs::write(&released, std::process::Command::new("gzip").args(["-dc", fixture]).output().unwrap().stdout)
         .unwrap();
     assert_eq!(recorded(&path), recorded(&released));
+    for (file, revision) in [(path, 2_u64), (released, 31)] {
+        assert_eq!(
+            std::fs::read(file).unwrap()[1024..1040],
+            [revision.to_le_bytes(), (!revision).to_le_bytes()].concat()
+        );
+    }
 }
 
 #[cfg(unix)]

@@ -153,3 +153,30 @@ async fn a_record_that_a_power_cut_tore_is_dropped() {
         assert_eq!(keys_in(file).await, killed.keys - 1, "with the new header, without the sector at {at}");
     }
 }
+
+/// redb falls back to the previous commit if the last one is damaged.
+#[tokio::test]
+async fn a_flipped_bit_in_a_write_without_a_record_is_refused_or_loses_nothing() {
+    let disk = Disk::default();
+    let store = disk.open().await.unwrap();
+    write(&store, vec![put("a", "1")]).await;
+    let before = disk.image();
+    write(&store, vec![put("b", "2")]).await;
+    let killed = disk.image();
+    assert!(records(&killed).is_empty());
+    let changed = (0..killed.len()).filter(|at| before.get(*at).copied().unwrap_or_default() != killed[*at]);
+    let mut refused = 0;
+    for byte in changed.step_by(5) {
+        let file = flipped(&killed, 8 * byte + byte % 8);
+        let disk = Disk::with(file.clone());
+        match disk.open().await {
+            Ok(_) => assert_eq!(keys_in(file).await, 2, "byte {byte}"),
+            Err(error) => {
+                assert_eq!(error, ErrorKind::Corrupt, "byte {byte}");
+                assert_eq!(disk.open().await.unwrap_err(), ErrorKind::Corrupt, "byte {byte}, at the second attempt");
+                refused += 1;
+            }
+        }
+    }
+    assert!(refused > 0);
+}
