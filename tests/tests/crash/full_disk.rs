@@ -4,10 +4,9 @@ use std::fs::File;
 use std::io::{ErrorKind as IoError, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
 
+use futures_util::future::try_join_all;
 use kvdb::CallOptions;
 use kvdb::prelude::*;
 use libtest_mimic::Failed;
@@ -94,20 +93,13 @@ async fn many_keys(directory: &Path) -> Result<(), Box<dyn std::error::Error>> {
     File::options().write(true).open(&other)?.set_len(other.metadata()?.len() - (1 << 20))?;
     let lease = kv.lease(HOUR).await?.id;
     // Keep-alives that wait for the writer together with the deletion are not refused with it.
-    let (stop, mut keep_alives) = (Arc::new(AtomicBool::new(false)), tokio::task::JoinSet::new());
-    for _ in 0..16 {
-        let (kv, lease, stop) = (kv.clone(), lease.clone(), Arc::clone(&stop));
-        keep_alives.spawn(async move {
-            while !stop.load(SeqCst) {
-                kv.lease_keep_alive(&lease, CallOptions::default()).await.expect("a keep-alive");
-            }
-        });
-    }
+    // They are few, because each commit can take new blocks: redb's free pages may be holes in the file.
     for _ in 0..3 {
-        assert_eq!(*kv.delete_tree("old").await.unwrap_err().kind(), ErrorKind::StorageFull);
+        let keep_alives = || try_join_all((0..4).map(|_| kv.lease_keep_alive(&lease, CallOptions::default())));
+        let (before, deleted, after) = tokio::join!(keep_alives(), kv.delete_tree("old").into_future(), keep_alives());
+        assert_eq!(*deleted.unwrap_err().kind(), ErrorKind::StorageFull);
+        before.and(after)?;
     }
-    stop.store(true, SeqCst);
-    keep_alives.join_all().await;
     assert_eq!(kv.count("").await?, written);
     // The first write with enough room makes the reserve.
     std::fs::remove_file(other)?;
