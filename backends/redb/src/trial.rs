@@ -27,7 +27,7 @@ pub(crate) struct Trial<S> {
 
 impl<S: StorageBackend> Trial<S> {
     /// Returns whether all pages of the current commit in `header` are intact.
-    pub(crate) fn is_complete(mut self, header: Header<'_>) -> io::Result<bool> {
+    pub(crate) fn verify(mut self, header: Header<'_>) -> io::Result<bool> {
         let Some(data) = header.without_fallback() else { return Ok(false) };
         self.writes.push(Write { offset: 0, data });
         let mut builder = Builder::new();

@@ -62,7 +62,7 @@ struct Login {
 impl Login {
     fn new(uri: StoreUri, environment: &Environment) -> Self {
         let has_password = uri.option("password").or(uri.option("password_file")).is_some();
-        let has_user = uri.option("username").is_some_and(|name| !name.is_empty());
+        let has_user = uri.option("username").or(uri.option("user")).is_some_and(|name| !name.is_empty());
         let read_env = uri.option(READ_ENV).map(|text| text.eq_ignore_ascii_case("true"));
         let mut own = uri.options().without("domain").without(READ_ENV);
         if has_password {

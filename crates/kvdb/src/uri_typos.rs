@@ -18,7 +18,9 @@ pub(crate) fn check_namespace(option: &str, value: &str) -> Result<()> {
         Some(',') => "a comma: list the hosts first, and the path once, as in `h1,h2/app`".to_owned(),
         Some('$') => "a `$`: check that the variable is expanded".to_owned(),
         Some(char) => format!("{char:?}: remove any comment or quote from the URI"),
-        None if misplaced_options(value).next().is_some() => "an option: write `?` before the first option".to_owned(),
+        None if misplaced_options(value).next().is_some() => {
+            "an option: write `?` before the first option, and `&` before each other one".to_owned()
+        }
         None => return Ok(()),
     };
     // The text before an `@` may be a password.
@@ -44,9 +46,9 @@ pub(crate) fn check_name(name: &str, conventions: &Conventions) -> Result<()> {
     }
 }
 
-/// Returns the NAME of each `&NAME=`.
+/// Returns the NAME of each `&NAME=` or `?NAME=`.
 fn misplaced_options(text: &str) -> impl Iterator<Item = &str> {
-    text.split('&').skip(1).filter_map(|pair| Some(pair.split_once('=')?.0)).filter(|name| !name.is_empty())
+    text.split(['&', '?']).skip(1).filter_map(|pair| Some(pair.split_once('=')?.0)).filter(|name| !name.is_empty())
 }
 
 fn invalid(message: String) -> Error {

@@ -12,6 +12,7 @@ fn a_lock_needs_a_store_that_others_can_find() {
     let kvdb = Kvdb::new();
     for command in ["lock", "elect"] {
         assert!(kvdb.fails(2, &[command, "job", "--", "touch", "ran"]).contains("--store"));
+        kvdb.fails(2, &["--store", "redb:", command, "job", "--", "touch", "ran"]);
     }
     assert_eq!(fs::read_dir(kvdb.path("")).unwrap().count(), 0);
     kvdb.ok(&["--store", "redb:named.redb", "lock", "job", "--", "true"]);
@@ -64,6 +65,7 @@ fn a_server_without_a_domain_is_erased_only_on_request() {
     kvdb.ok(&["put", "b", "1"]);
     assert!(kvdb.fails(2, &["--store", &unset, "del", "--all", "--yes"]).contains("--whole-store"));
     assert!(kvdb.fails(2, &["mirror", "redb:kvdb.redb", &unset, "--once", "--delete"]).contains("--whole-store"));
+    assert!(kvdb.run_with(&["--store", &unset, "txn"], b"\ndel \"\" --prefix").err.contains("--whole-store"));
     kvdb.ok(&["--store", &format!("{unset}ours"), "del", "--all", "--yes"]);
     assert_eq!(kvdb.ok(&["--store", &unset, "ls"]), "theirs/a\t1\n");
     kvdb.ok(&["mirror", "redb:kvdb.redb", &unset, "--once", "--delete", "--whole-store"]);

@@ -135,8 +135,8 @@ fn a_typo_cannot_select_another_domain_and_the_error_shows_how_to_mean_it() {
         let option = if start.contains("prefix") { "prefix" } else { "domain" };
         let names =
             ["app,h2/app", "app # live", "app#1", "app\"", "app'", "app`", "app;", "${APP}", "app\u{a0}1", "app”"];
-        let misplaced_option = start.ends_with('/').then_some("app&timeout=5s");
-        for name in names.into_iter().chain(misplaced_option) {
+        let misplaced_option = if start.ends_with('/') { "app&timeout=5s" } else { "app?timeout=5s" };
+        for name in names.into_iter().chain([misplaced_option]) {
             let error = StoreUri::parse(&format!("{start}{name}")).unwrap_err();
             assert_eq!(*error.kind(), ErrorKind::InvalidConfig, "{start}{name}");
             let encoded = error.message().rsplit('`').nth(1).unwrap();

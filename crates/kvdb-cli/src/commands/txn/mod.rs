@@ -2,6 +2,7 @@ use std::io::{BufRead as _, IsTerminal as _};
 
 use clap::Args;
 use kvdb::prelude::*;
+use kvdb::txn::Span;
 use kvdb::{CallOptions, Txn as Transaction};
 use serde_json::{Value, json};
 
@@ -9,7 +10,7 @@ use super::Run;
 use crate::child::Fenced;
 use crate::failure::Failure;
 use crate::output::{self, Output, print_error};
-use crate::store::{Context, MissingFile};
+use crate::store::{Context, MissingFile, require_domain};
 use crate::{input, key};
 
 mod form;
@@ -47,6 +48,9 @@ Prints SUCCESS or FAILURE for the part that ran, then each result: OK, a key and
 pub(crate) struct Txn {
     #[command(flatten)]
     fenced: Fenced,
+    /// Allow deleting all keys of a server without a domain
+    #[arg(long)]
+    whole_store: bool,
 }
 
 /// The maximum input size: enough for the largest batch that a store accepts, with every byte escaped.
@@ -65,11 +69,18 @@ impl Run for Txn {
         let (then, otherwise) = (txn.then.clone(), txn.otherwise.clone());
         context
             .with_store(async |kv, out| {
+                if !self.whole_store && then.iter().chain(&otherwise).any(deletes_everything) {
+                    require_domain(kv, "delete")?;
+                }
                 let reply = kv.txn_opts(txn, CallOptions::default()).await?;
                 print(&reply, if reply.succeeded { &then } else { &otherwise }, out)
             })
             .await
     }
+}
+
+fn deletes_everything(op: &TxnOp) -> bool {
+    matches!(op, TxnOp::DeleteAll(Span::TextPrefix(start) | Span::Range(start, None)) if start.is_empty())
 }
 
 fn cannot_read(error: std::io::Error) -> Failure {
