@@ -7,6 +7,7 @@ use std::collections::HashMap;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Seek};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, LazyLock, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -26,6 +27,8 @@ pub(crate) struct Opened {
     pub(crate) storage: Arc<dyn StorageBackend>,
     /// `None` for a storage that is not a file.
     pub(crate) place: Option<Arc<Place>>,
+    /// Whether redb repaired the database after a crash, which verifies all checksums.
+    is_repaired: bool,
 }
 
 impl Opened {
@@ -35,13 +38,21 @@ impl Opened {
         cache_bytes: usize,
     ) -> Result<Self, DatabaseError> {
         let storage = journaled.storage();
-        Ok(Self { database: builder(cache_bytes).create_with_backend(journaled)?, storage, place })
+        let is_repaired = Arc::new(AtomicBool::new(false));
+        let noted = Arc::clone(&is_repaired);
+        let database = Builder::new()
+            .set_cache_size(cache_bytes)
+            .set_repair_callback(move |_| noted.store(true, Ordering::Relaxed))
+            .create_with_backend(journaled)?;
+        Ok(Self { database, storage, place, is_repaired: is_repaired.load(Ordering::Relaxed) })
     }
 
     /// Verifies all checksums. Without this, a copy of a live file or a flipped bit could silently lose keys.
     pub(crate) fn verify(&mut self) -> Result<(), Failure> {
-        self.database.check_integrity().map_err(Failure::of)?;
-        watermark::check(self)
+        if !self.is_repaired {
+            self.database.check_integrity().map_err(Failure::of)?;
+        }
+        watermark::lower_if_ahead(self)
     }
 
     /// Fails once the file is no longer at its path.
@@ -154,12 +165,6 @@ pub(crate) fn sync_name(path: &Path) {
     if let Some(directory) = real(path).parent() {
         let _ = File::open(directory).and_then(|directory| directory.sync_all());
     }
-}
-
-fn builder(cache_bytes: usize) -> Builder {
-    let mut builder = Builder::new();
-    builder.set_cache_size(cache_bytes);
-    builder
 }
 
 fn absent(why: &'static str) -> Failure {

@@ -180,7 +180,7 @@ fn commit(
 fn seal(opened: &Opened, durability: config::Durability, staged: &Staged) -> Result<(), Failure> {
     opened.seal()?;
     match staged.rows.last() {
-        Some(row) if durability == config::Durability::Full => watermark::raise(opened, row.meta.modified.get()),
+        Some(row) if durability == config::Durability::Full => watermark::set(opened, row.meta.modified.get()),
         _ => Ok(()),
     }
 }

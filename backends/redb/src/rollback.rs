@@ -8,6 +8,8 @@
 
 use std::{fmt, io};
 
+use crate::error::CORRUPT;
+
 /// The offset of the header's flags, and their bits.
 const FLAGS: usize = 9;
 const SECOND_IS_CURRENT: u8 = 1;
@@ -34,6 +36,11 @@ impl<'a> Header<'a> {
     /// in such commits.
     fn is_settled(self) -> bool {
         self.0.get(FLAGS).is_some_and(|flags| flags & RECOVERY_REQUIRED == 0 || flags & TWO_PHASE_COMMIT != 0)
+    }
+
+    /// Whether the file was closed after a two-phase commit, so that redb accepts no other commit than the current one.
+    pub(crate) fn is_closed(self) -> bool {
+        self.0.get(FLAGS).is_some_and(|flags| flags & (RECOVERY_REQUIRED | TWO_PHASE_COMMIT) == TWO_PHASE_COMMIT)
     }
 
     fn commits(self) -> impl Iterator<Item = &'a [u8]> {
@@ -93,6 +100,8 @@ pub(crate) enum Refusal {
     WrongLength,
     Diverged,
     DamagedRecord,
+    DamagedPages,
+    LostWrite { revision: u64 },
 }
 
 impl Refusal {
@@ -106,7 +115,10 @@ impl Refusal {
                 "an older release opened the file after a power cut and missed its newest writes: keep it; export the \
                  remaining keys with that release, or restore a backup"
             }
-            Self::DamagedRecord => "the newest writes in the file are corrupt: keep it, and restore a backup",
+            Self::DamagedRecord | Self::LostWrite { .. } => {
+                "the newest writes in the file are corrupt: keep it, and restore a backup"
+            }
+            Self::DamagedPages => CORRUPT,
         }
     }
 }
@@ -117,6 +129,8 @@ impl fmt::Display for Refusal {
             Self::WrongLength => "the file does not end where its journal or its database ends",
             Self::Diverged => "the journal and the database have different commits",
             Self::DamagedRecord => "a record in the journal is corrupt",
+            Self::DamagedPages => "the database has no intact commit",
+            Self::LostWrite { revision } => return write!(f, "the write at revision {revision} is corrupt"),
         })
     }
 }
@@ -159,6 +173,7 @@ mod tests {
 
         let closed = std::fs::read(file.path()).unwrap();
         assert!(closed.starts_with(b"redb") && Header(&closed).is_settled());
+        assert!(Header(&closed).is_closed() && !Header(&open).is_closed());
         assert_eq!(Header(&closed).length(), Some(closed.len() as u64));
         assert!(Header(&closed).commits().all(|commit| commit[0] == 3), "the version of the file format");
         assert!(closed[320..4096].iter().all(|byte| *byte == 0), "the journal's header needs the rest of the page");

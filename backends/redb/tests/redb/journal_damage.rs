@@ -4,8 +4,10 @@
 use std::ops::Range;
 
 use kvdb_core::{Backend as _, ErrorKind, KeyRange, Scan};
+use kvdb_redb::RedbBackend;
 use kvdb_test_helpers::checks::{names, put, write};
 
+use crate::config;
 use crate::disk_faults::Disk;
 
 const JOURNAL: usize = 1 << 20;
@@ -173,10 +175,58 @@ async fn a_flipped_bit_in_a_write_without_a_record_is_refused_or_loses_nothing()
             Ok(_) => assert_eq!(keys_in(file).await, 2, "byte {byte}"),
             Err(error) => {
                 assert_eq!(error, ErrorKind::Corrupt, "byte {byte}");
-                assert_eq!(disk.open().await.unwrap_err(), ErrorKind::Corrupt, "byte {byte}, at the second attempt");
+                assert!(disk.image() == file, "byte {byte}");
                 refused += 1;
             }
         }
     }
     assert!(refused > 0);
+}
+
+const LAST_VALUE: &str = "the last value";
+
+/// Returns the file of an owner that was killed after `keys` writes, with damage in each copy of the last value.
+async fn with_a_damaged_last_value(keys: usize) -> Vec<u8> {
+    let disk = Disk::default();
+    let store = disk.open().await.unwrap();
+    for key in 1..keys {
+        write(&store, vec![put(&format!("k{key:02}"), "v")]).await;
+    }
+    write(&store, vec![put("last", LAST_VALUE)]).await;
+    let mut file = disk.image();
+    store.close().await.unwrap();
+    // One flipped bit in a record would be repaired.
+    let damage = if records(&file).is_empty() { 0b01 } else { 0b11 };
+    for at in 0..file.len() {
+        if file[at..].starts_with(LAST_VALUE.as_bytes()) {
+            file[at] ^= damage;
+        }
+    }
+    file
+}
+
+#[tokio::test]
+async fn a_file_that_lacks_its_last_write_is_refused_and_left_as_it_is() {
+    for keys in [3, 30] {
+        let file = with_a_damaged_last_value(keys).await;
+        assert_eq!(records(&file).is_empty(), keys == 3);
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("a.redb");
+        std::fs::write(&path, &file).unwrap();
+        for _ in 0..2 {
+            let error = RedbBackend::open(&path, config()).await.unwrap_err();
+            assert_eq!(error, ErrorKind::Corrupt, "{keys} keys");
+            assert!(std::fs::read(&path).unwrap() == file, "{keys} keys: {error}");
+        }
+    }
+}
+
+/// A release without watermarks drops the damaged commit, and leaves the watermark ahead of the file.
+#[tokio::test]
+async fn a_file_that_an_older_release_has_recovered_and_closed_opens_even_after_another_kill() {
+    let disk = Disk::with(with_a_damaged_last_value(3).await);
+    drop(redb::Builder::new().create_with_backend(disk.clone()).unwrap());
+    let store = disk.open().await.unwrap();
+    assert_eq!(keys_in(disk.image()).await, 2);
+    store.close().await.unwrap();
 }
