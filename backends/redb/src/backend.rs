@@ -1,7 +1,7 @@
 //! The [`Backend`] methods of the file store.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use kvdb_core::backend::{
@@ -15,6 +15,7 @@ use crate::backup;
 use crate::config::RedbConfig;
 use crate::error::Failure;
 use crate::file::{self, Opened};
+use crate::history::HistoryLimits;
 use crate::journal::Storage;
 use crate::request::{Request, has_write};
 use crate::store::FileStore;
@@ -92,6 +93,8 @@ pub struct RedbBackend {
     thread: Thread,
     /// See [`RedbConfig::copy`].
     is_copy: bool,
+    history_limits: HistoryLimits,
+    first_write: Once,
 }
 
 impl RedbBackend {
@@ -144,8 +147,9 @@ impl RedbBackend {
         config: RedbConfig,
         clock: Arc<dyn Clock>,
     ) -> Result<Self> {
+        let history_limits = config.history_limits();
         let (store, thread) = writer::start(open, path, config, clock).await?;
-        Ok(Self { store, gate: Arc::default(), thread, is_copy: false })
+        Ok(Self { store, gate: Arc::default(), thread, is_copy: false, history_limits, first_write: Once::new() })
     }
 
     /// Fails if the handle is closed or is a read-only copy.
@@ -155,6 +159,13 @@ impl RedbBackend {
             return Err(Error::new(ErrorKind::ReadOnly, "it is a copy: open the store without `copy` to write"));
         }
         Ok(())
+    }
+
+    /// Queues this handle's history limits ahead of its first write. A peer's write must not call this.
+    fn announce_write(&self) {
+        if self.history_limits != HistoryLimits::default() {
+            self.first_write.call_once(|| self.store.queue().send(Request::DeferLimits(self.history_limits)));
+        }
     }
 
     /// Ends the writer thread, and waits until it has closed the file.
@@ -222,6 +233,9 @@ impl Backend for RedbBackend {
     async fn commit(&self, batch: &Batch) -> Result<Outcome> {
         if batch.ops.is_empty() { self.gate.check() } else { self.check_write() }?;
         check_batch(batch, self.store.limits())?;
+        if !batch.ops.is_empty() {
+            self.announce_write();
+        }
         self.store.commit(batch).await
     }
 
@@ -231,16 +245,19 @@ impl Backend for RedbBackend {
 
     async fn grant(&self, ttl: Duration) -> Result<(LeaseId, Duration)> {
         self.check_write()?;
+        self.announce_write();
         self.store.ask(|reply| Request::Grant { ttl, reply }).await
     }
 
     async fn keep_alive(&self, lease: &LeaseId) -> Result<Duration> {
         self.check_write()?;
+        self.announce_write();
         self.store.ask(|reply| Request::KeepAlive { lease: lease.clone(), reply }).await
     }
 
     async fn revoke(&self, lease: &LeaseId) -> Result<()> {
         self.check_write()?;
+        self.announce_write();
         self.store.ask(|reply| Request::Revoke { lease: lease.clone(), reply }).await
     }
 
@@ -252,6 +269,9 @@ impl Backend for RedbBackend {
     async fn native_txn(&self, txn: &NativeTxn) -> Result<NativeReply> {
         if has_write(txn) { self.check_write() } else { self.gate.check() }?;
         check_txn(txn, self.store.limits())?;
+        if has_write(txn) {
+            self.announce_write();
+        }
         self.store.txn(txn).await
     }
 

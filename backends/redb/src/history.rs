@@ -2,8 +2,8 @@
 //!
 //! The file records each limit that a handle sets, so that a handle without limits, such as a plain command, does not
 //! delete the history of an app. A higher limit takes effect when its handle opens the file. A lower one takes effect with
-//! a write, so that a process that only reads deletes nothing. If handles that share the file disagree, the highest limit
-//! applies until the owner closes the file.
+//! that handle's first write, so that a process that only reads deletes nothing. If handles that share the file disagree,
+//! the highest limit applies until the owner closes the file.
 
 use std::time::Duration;
 
@@ -100,8 +100,9 @@ pub(crate) struct History {
 }
 
 impl History {
-    pub(crate) const fn new(recorded: HistoryLimits, own: HistoryLimits) -> Self {
-        Self { limits: recorded, recorded, highest: own, deferred: Some(own), retention: None }
+    pub(crate) fn new(recorded: HistoryLimits, own: HistoryLimits) -> Self {
+        // Any handle's first write starts pruning, by default with the recorded limits.
+        Self { limits: recorded, recorded, highest: own, deferred: Some(HistoryLimits::default()), retention: None }
     }
 
     /// Raises the limits to those of a peer that has connected.
@@ -114,9 +115,9 @@ impl History {
         self.limits = limits;
     }
 
-    /// Lets the next write apply the limits of a peer that is about to write.
-    pub(crate) fn defer(&mut self, peer: HistoryLimits) {
-        self.deferred = Some(peer.or(self.deferred.unwrap_or_default()));
+    /// Lets the next write apply the limits of a handle that is about to write.
+    pub(crate) fn defer(&mut self, limits: HistoryLimits) {
+        self.deferred = Some(limits.or(self.deferred.unwrap_or_default()));
     }
 
     pub(crate) const fn has_deferred(&self) -> bool {

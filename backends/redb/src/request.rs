@@ -46,8 +46,7 @@ pub(crate) enum Request {
     /// A peer with these history limits has connected.
     #[cfg_attr(not(unix), expect(dead_code, reason = "only a shared file has peers"))]
     RaiseLimits(HistoryLimits),
-    /// A peer with these history limits is about to write.
-    #[cfg_attr(not(unix), expect(dead_code, reason = "only a shared file has peers"))]
+    /// A handle with these history limits is about to write.
     DeferLimits(HistoryLimits),
     /// Check the clock and the file again.
     Wake,

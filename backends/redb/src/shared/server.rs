@@ -234,6 +234,8 @@ fn wrong_call() -> Error {
 async fn single(backend: &RedbBackend, call: Call) -> Result<Reply> {
     // The peer has already enforced its own value size limit.
     let limits = || RedbConfig { max_value_bytes: usize::MAX, ..RedbConfig::default() }.limits();
+    // A peer's writes go directly to the store, because the backend's methods would apply the owner's history limits.
+    let store = || backend.gate().check().map(|()| backend.store());
     Ok(match call {
         Call::Get(key, read) => Reply::Fetched(backend.get(&key, &read).await?),
         Call::Commit(batch) => {
@@ -244,9 +246,15 @@ async fn single(backend: &RedbBackend, call: Call) -> Result<Reply> {
             check_txn(&txn, &limits())?;
             Reply::Txn(backend.store().txn(&txn).await?)
         }
-        Call::Grant(ttl) => backend.grant(ttl).await.map(|(lease, ttl)| Reply::Lease(lease, ttl))?,
-        Call::KeepAlive(lease) => Reply::Ttl(backend.keep_alive(&lease).await?),
-        Call::Revoke(lease) => backend.revoke(&lease).await.map(|()| Reply::Done)?,
+        Call::Grant(ttl) => {
+            let (lease, ttl) = store()?.ask(|reply| request::Request::Grant { ttl, reply }).await?;
+            Reply::Lease(lease, ttl)
+        }
+        Call::KeepAlive(lease) => Reply::Ttl(store()?.ask(|reply| request::Request::KeepAlive { lease, reply }).await?),
+        Call::Revoke(lease) => {
+            store()?.ask(|reply| request::Request::Revoke { lease, reply }).await?;
+            Reply::Done
+        }
         Call::LeaseInfo(lease) => Reply::LeaseInfo(backend.lease_info(&lease).await?),
         Call::Compact(before) => backend.compact(before).await.map(|()| Reply::Done)?,
         Call::List(..) | Call::Watch(_) | Call::Backup => return Err(wrong_call()),

@@ -153,6 +153,14 @@ mod shared {
         let command = share(&path, plain()).await;
         let first = fill(&*app, MANY).await;
         app.close().await.unwrap();
+        // A call fails if the peer has not noticed yet that the owner is gone, and only the engine would repeat it.
+        let takeover = async {
+            while let Err(error) = command.get(&key("a"), &kvdb_core::Read::default()).await {
+                assert_eq!(error.retry(), kvdb_core::Retry::Safe, "{error}");
+                tokio::task::yield_now().await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(60), takeover).await.unwrap();
         assert!(keeps(&*command, first).await);
     }
 
@@ -179,6 +187,21 @@ mod shared {
         peer.get(&key("a"), &at(first)).await.unwrap();
         assert!(keeps(&*owner, first).await);
         assert!(!keeps(&*peer, first).await);
+    }
+
+    #[tokio::test]
+    async fn an_owner_lowers_a_limit_only_by_writing() {
+        let (_directory, path) = file();
+        open(&path, keeping(0)).await.close().await.unwrap();
+        let owner = share(&path, keeping(2)).await;
+        let peer = share(&path, plain()).await;
+        let first = fill(&*peer, 20).await;
+        let (lease, _) = peer.grant(Duration::from_secs(3600)).await.unwrap();
+        peer.keep_alive(&lease).await.unwrap();
+        peer.revoke(&lease).await.unwrap();
+        owner.compact(first).await.unwrap();
+        assert!(keeps(&*peer, first).await);
+        assert!(!keeps(&*owner, first).await);
     }
 
     #[tokio::test]
