@@ -6,6 +6,7 @@
 //! A backend reads its options with [`user`], [`TlsOptions`], [`uses_tls`] and [`parse_endpoints`]. It picks a server
 //! from a [`Pool`], connects with a [`Connector`] or the store's own client, and describes each error as a [`Failure`].
 //! [`Attempts`] lets several calls share one connection attempt, and [`Grouped`] sends queued writes together.
+//! [`OneStore`] refuses endpoints that belong to different stores.
 //! [`batched`] makes concurrent puts and gets of a backend share transactions.
 
 mod addresses;
@@ -20,6 +21,7 @@ mod group;
 mod health;
 mod lookups;
 mod mutex;
+mod one_store;
 mod options;
 mod pages;
 mod pem;
@@ -46,6 +48,7 @@ pub use group::{Grouped, Grouping};
 pub use health::{Health, State};
 pub use lookups::Lookups;
 pub use mutex::locked;
+pub use one_store::{Disagreement, Identity, OneStore, Question};
 pub use options::{DEFAULT_TIMEOUT, invalid, password, timeout, user};
 pub use pages::{list, pages};
 pub use pem::read_pem;
