@@ -131,6 +131,11 @@ impl Client {
         self.router.endpoints()
     }
 
+    /// Fails if the endpoints belong to different clusters. Call this before using [`Client::alone`].
+    pub(crate) async fn check_endpoints(&self) -> Result<()> {
+        Ok(self.router.check_endpoints().await?)
+    }
+
     /// Routes later calls to these endpoints, or to the local server if the list is empty.
     ///
     /// # Errors

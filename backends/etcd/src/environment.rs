@@ -15,7 +15,8 @@ pub(crate) fn read(endpoints: &[String], mut options: Options, environment: &Env
     let Ok(mut tls) = uses_tls(endpoints, own.transport_scheme.as_deref(), own.tls_option()) else {
         return Ok(options);
     };
-    if !tls && options.get("transport_scheme").is_none() && uses_tls(endpoints, Some("https"), None).is_ok() {
+    let may_use_tls = options.get("transport_scheme").is_none() && uses_tls(endpoints, Some("https"), None).is_ok();
+    if !tls && may_use_tls {
         if flag(environment, "ETCDCTL_INSECURE_TRANSPORT")? == Some(false) {
             (options, tls) = (options.set("transport_scheme", "https"), true);
         } else if IDENTITY.iter().chain([&AUTHORITY]).any(|(_, variable)| environment.get(variable).is_some()) {
@@ -23,8 +24,19 @@ pub(crate) fn read(endpoints: &[String], mut options: Options, environment: &Env
             return Ok(options);
         }
     }
-    let options = if tls { with_tls(&own, options, environment)? } else { options };
-    Ok(with_user(options, environment))
+    if tls {
+        return Ok(with_user(with_tls(&own, options, environment)?, environment));
+    }
+    let has_own_password = options.get("password").is_some();
+    let options = with_user(options, environment);
+    let expects_tls = environment.get("ETCDCTL_ENDPOINTS").is_some_and(|list| list.contains("https://"));
+    if may_use_tls && expects_tls && !has_own_password && options.get("password").is_some() {
+        return Err(invalid(
+            "ETCDCTL_ENDPOINTS uses https, but this URI would send etcdctl's password in plain text: write etcd+https://, \
+             or etcd+http:// if you mean that, or add `username=` to send no user",
+        ));
+    }
+    Ok(options)
 }
 
 fn with_tls(own: &EtcdConfig, mut options: Options, environment: &Environment) -> Result<Options> {

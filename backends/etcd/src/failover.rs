@@ -13,15 +13,17 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use futures_util::future;
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use http::{Request, Response};
 use kvdb_net::{Pool, avoid, locked};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
+use tonic::body::Body;
 use tonic::{Code, Status};
 
 use crate::connection::{ConnectionOptions, own_call};
 use crate::error::{foreign, messages};
-use crate::router::{Connection, Member, require_leader};
+use crate::router::{Connection, Member, RANGE, require_leader};
 
 /// How long the suspect connection has to answer the probe before the trials start.
 const HEAD_START: Duration = Duration::from_millis(500);
@@ -206,14 +208,23 @@ impl Search {
     }
 }
 
-/// Probes a member with a read that needs a quorum. The read carries no token. etcd waits for the quorum before it
-/// checks the user, so an authentication or permission error also proves that the member is healthy.
 async fn serves(member: &Member, connection: &Connection) -> bool {
-    let Some(mut request) = own_call("/etcdserverpb.KV/Range", COUNT_ONE_KEY) else { return false };
+    let Some(request) = probe() else { return false };
+    member.ask(connection.sender.clone(), request).await.as_ref().is_some_and(has_served)
+}
+
+/// Builds a read that needs a quorum, and carries no token.
+pub(crate) fn probe() -> Option<Request<Body>> {
+    let mut request = own_call(RANGE, COUNT_ONE_KEY)?;
     require_leader(&mut request);
-    let Some(response) = member.ask(connection.sender.clone(), request).await else { return false };
+    Some(request)
+}
+
+/// Returns whether the reply to a [`probe`] shows a healthy member. etcd waits for the quorum before it checks the user, so an
+/// authentication or permission error proves that too.
+pub(crate) fn has_served(response: &Response<Body>) -> bool {
     let status = Status::from_header_map(response.headers());
-    foreign::describe(&response, status.as_ref()).is_none()
+    foreign::describe(response, status.as_ref()).is_none()
         && status
             .is_none_or(|status| status.code() == Code::PermissionDenied || messages::needs_token(status.message()))
 }

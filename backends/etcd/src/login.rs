@@ -1,6 +1,8 @@
 //! Logs in and attaches the auth token to each call.
 
+use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use etcd_client::{Channel, Error};
@@ -8,12 +10,21 @@ use http::{HeaderValue, Request, Response};
 use http_body_util::{BodyExt, Full};
 use kvdb_net::Credential;
 use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 use tonic::body::Body;
 use tower::util::{BoxCloneSyncService, service_fn};
 
 use crate::error::messages::{AUTH_OFF, WRONG_PASSWORD, needs_token, text};
-use crate::router::{KEEP_ALIVE, Router, WATCH};
+use crate::failover::{has_served, probe};
+use crate::router::{KEEP_ALIVE, RANGE, Router, WATCH};
+
+/// A call is late if its reply has not started after this time.
+const LATE: Duration = Duration::from_millis(500);
+
+/// The time limit for checking a token, and the pause before the next check.
+const CHECK_LIMIT: Duration = Duration::from_secs(20);
+const CHECK_PAUSE: Duration = Duration::from_secs(2);
 
 /// The auth token, or `None` before the first login. While authentication is disabled, the token is an empty string,
 /// which etcd ignores until authentication is enabled and then rejects. If no token were sent, etcd would take the user
@@ -27,11 +38,22 @@ pub(crate) struct Login {
     token: ArcSwapOption<HeaderValue>,
     /// Held during a login, so that calls whose token was rejected share a single login.
     renewing: Mutex<()>,
+    /// Held while a task checks whether etcd stalls the token.
+    checking: Arc<Mutex<()>>,
+    /// The last token that was replaced because etcd stalled it.
+    stalled: ArcSwapOption<HeaderValue>,
 }
 
 impl Login {
     pub(crate) fn new(name: &str, password: Credential) -> Arc<Self> {
-        Arc::new(Self { name: name.to_owned(), password, token: ArcSwapOption::empty(), renewing: Mutex::default() })
+        Arc::new(Self {
+            name: name.to_owned(),
+            password,
+            token: ArcSwapOption::empty(),
+            renewing: Mutex::default(),
+            checking: Arc::default(),
+            stalled: ArcSwapOption::empty(),
+        })
     }
 
     pub(crate) fn token(&self) -> Token {
@@ -73,14 +95,18 @@ impl Login {
         })))
     }
 
-    async fn send(&self, router: &Router, request: Request<Body>) -> Result<Response<Body>, tower::BoxError> {
+    async fn send(
+        self: &Arc<Self>,
+        router: &Router,
+        request: Request<Body>,
+    ) -> Result<Response<Body>, tower::BoxError> {
         let token = self.token();
         if matches!(request.uri().path(), WATCH | KEEP_ALIVE) {
-            return router.route(with_token(request, token.as_deref())).await;
+            return self.route(router, request, &token).await;
         }
         let (head, body) = request.into_parts();
         let request = Request::from_parts(head, Full::new(body.collect().await?.to_bytes()));
-        let response = router.route(with_token(request.clone().map(Body::new), token.as_deref())).await?;
+        let response = self.route(router, request.clone().map(Body::new), &token).await?;
         if !Status::from_header_map(response.headers()).is_some_and(|status| needs_token(status.message())) {
             return Ok(response);
         }
@@ -90,6 +116,58 @@ impl Login {
             Err(Error::GRpcStatus(status)) => Err(status.into()),
             Err(error) => Err(error.into()),
         }
+    }
+
+    /// Sends a call with `token`. While it is late, checks whether the token is the reason.
+    async fn route(
+        self: &Arc<Self>,
+        router: &Router,
+        request: Request<Body>,
+        token: &Token,
+    ) -> Result<Response<Body>, tower::BoxError> {
+        let is_repeatable = matches!(request.uri().path(), WATCH | KEEP_ALIVE | RANGE);
+        let mut response = pin!(router.route(with_token(request, token.as_deref())));
+        loop {
+            if let Ok(response) = timeout(LATE, &mut response).await {
+                return response;
+            }
+            if is_repeatable && token.is_some() && self.stalled.load_full() == *token {
+                return Err(
+                    Status::unavailable("it did not accept the token, so the handle has logged in again").into()
+                );
+            }
+            if let Ok(checking) = Arc::clone(&self.checking).try_lock_owned() {
+                let check = Arc::clone(self).replace_if_stalled(router.clone(), token.clone());
+                // The call may time out first. The task has a time limit.
+                tokio::spawn(async move {
+                    let _checking = checking;
+                    let _ = timeout(CHECK_LIMIT, check).await;
+                });
+            }
+        }
+    }
+
+    /// Logs in again if etcd answers a read only without the token. A simple token has the Raft index of its login, and etcd
+    /// waits for that index before it looks at the token (`isValidSimpleToken`). After a restore, the index is far ahead.
+    async fn replace_if_stalled(self: Arc<Self>, router: Router, token: Token) -> Option<()> {
+        let with = router.route(with_token(probe()?, token.as_deref()));
+        let only_without = async {
+            let began = Instant::now();
+            router.route(probe()?).await.ok().filter(has_served)?;
+            sleep(2 * LATE.max(began.elapsed())).await;
+            Some(())
+        };
+        let is_stalled = tokio::select! {
+            biased;
+            _ = with => false,
+            served = only_without => served.is_some(),
+        };
+        if is_stalled {
+            self.renew(&router, token.clone()).await.ok()?;
+            self.stalled.store(token);
+        }
+        sleep(CHECK_PAUSE).await;
+        Some(())
     }
 }
 

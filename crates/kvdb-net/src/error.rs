@@ -23,7 +23,7 @@ pub enum Effect {
     NotDone,
     /// The outcome is unknown, because the call was sent but no reply arrived.
     Unknown,
-    /// The outcome is unknown, because the reply cannot be parsed. A retry would get the same reply.
+    /// The outcome is unknown, because the reply cannot be parsed or doesn't tell. A retry would get the same reply.
     Unreadable,
 }
 

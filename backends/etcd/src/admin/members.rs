@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use etcd_client::{Member, MemberAddOptions};
+use etcd_client::{Member, MemberAddOptions, ResponseHeader};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use kvdb_core::{Error, ErrorKind, Result, Retry};
@@ -22,7 +22,7 @@ pub(crate) async fn add(client: &Client, host: &str, port: u16, name: &str, lear
     if name.is_empty() {
         return Err(Error::invalid("the member's name is empty"));
     }
-    let members = now(client, client.endpoints()).await?;
+    let members = now(client).await?.members;
     if members.iter().any(|member| member.name() == name) {
         return Err(Error::new(ErrorKind::AlreadyExists, "a member with this name exists already; remove it first"));
     }
@@ -47,7 +47,7 @@ pub(crate) async fn promote(client: &Client, id: u64) -> Result<()> {
 }
 
 pub(crate) async fn update(client: &Client, host: &str, port: u16, name: &str) -> Result<PeerUrls> {
-    let members = now(client, client.endpoints()).await?;
+    let members = now(client).await?.members;
     let mut named = members.iter().filter(|member| !name.is_empty() && member.name() == name);
     let Some(member) = named.next() else {
         return Err(Error::new(ErrorKind::MemberNotFound, format!("no member is called `{}`", name.escape_debug())));
@@ -62,24 +62,25 @@ pub(crate) async fn update(client: &Client, host: &str, port: u16, name: &str) -
 
 pub(crate) async fn remove(client: &Client, name: &str, host: &str) -> Result<()> {
     let address = Address::parse(host)?;
-    let members = now(client, client.endpoints()).await?;
-    match chosen(&members, name, &address)? {
-        Some(id) => leave(client, &members, id).await,
+    let view = now(client).await?;
+    match chosen(&view.members, name, &address)? {
+        Some(id) => leave(client, &view, id).await,
         None => Ok(()),
     }
 }
 
 /// Removes a member. Succeeds if the member does not exist.
 pub(crate) async fn remove_by_id(client: &Client, id: u64) -> Result<()> {
-    leave(client, &now(client, client.endpoints()).await?, id).await
+    leave(client, &now(client).await?, id).await
 }
 
-/// Removes one of `members`, and removes its client URLs from the client's endpoints. If no endpoint is left, the
+/// Removes one of the members in `view`, and removes its client URLs from the client's endpoints. If no endpoint is left, the
 /// client URLs of the other members become the endpoints.
 ///
 /// The request goes to the members that stay. The member that leaves could stop before it replies, or never be informed
 /// that it was removed.
-async fn leave(client: &Client, members: &[Member], id: u64) -> Result<()> {
+async fn leave(client: &Client, view: &View, id: u64) -> Result<()> {
+    let members = &view.members;
     let Some(leaving) = members.iter().find(|member| member.id() == id) else { return Ok(()) };
     let staying = members.iter().filter(|member| member.id() != id).flat_map(Member::client_urls);
     // The client adds its own scheme.
@@ -93,13 +94,15 @@ async fn leave(client: &Client, members: &[Member], id: u64) -> Result<()> {
     if endpoints.is_empty() {
         endpoints = client.endpoints();
     }
-    let removal = client.among(&endpoints).await?.cluster_client().member_remove(id).await;
-    if let Err(error) = unless(MEMBER_NOT_FOUND, removal) {
-        // The request may have reached the removed member after all, under another host name.
-        let has_left = error.retry() != Retry::Never
-            && now(client, [&endpoints[..], &staying].concat())
+    // Another cluster at one of these addresses would report the member as not found.
+    let witness = first_view(client, endpoints.clone(), Some(view.cluster)).await?;
+    if let Err(error) = client.alone(&witness.endpoint).await?.cluster_client().member_remove(id).await.map_err(write) {
+        // The member may be gone all the same: the request can have reached it under another host name, or another client
+        // can have removed it.
+        let has_left = (error.retry() != Retry::Never || error == ErrorKind::MemberNotFound)
+            && first_view(client, [&endpoints[..], &staying].concat(), Some(view.cluster))
                 .await
-                .is_ok_and(|members| members.iter().all(|member| member.id() != id));
+                .is_ok_and(|view| view.members.iter().all(|member| member.id() != id));
         if !has_left {
             return Err(error);
         }
@@ -107,12 +110,30 @@ async fn leave(client: &Client, members: &[Member], id: u64) -> Result<()> {
     client.set_endpoints(&endpoints)
 }
 
-/// Lists the members, reflecting every membership change that has completed. Queries all endpoints and uses the first reply.
-async fn now(client: &Client, endpoints: Vec<String>) -> Result<Vec<Member>> {
-    let mut replies: FuturesUnordered<_> = endpoints.into_iter().map(|endpoint| members_of(client, endpoint)).collect();
+/// The members that one endpoint lists, after every membership change that has completed.
+struct View {
+    endpoint: String,
+    cluster: u64,
+    members: Vec<Member>,
+}
+
+async fn now(client: &Client) -> Result<View> {
+    first_view(client, client.endpoints(), None).await
+}
+
+/// Queries all endpoints, and returns the first reply. If `cluster` is set, only a reply from that cluster counts.
+async fn first_view(client: &Client, endpoints: Vec<String>, cluster: Option<u64>) -> Result<View> {
+    let mut replies: FuturesUnordered<_> = endpoints.into_iter().map(|endpoint| view_of(client, endpoint)).collect();
     let mut failed = None;
     while let Some(reply) = replies.next().await {
         match reply {
+            Ok(view) if cluster.is_some_and(|cluster| cluster != view.cluster) => {
+                let message = format!(
+                    "{} belongs to another cluster; connect to a member that stays, and check its --advertise-client-urls",
+                    view.endpoint
+                );
+                failed.get_or_insert(Error::new(ErrorKind::InvalidConfig, message));
+            }
             Err(error) if !is_refusal(&error) => failed = Some(error),
             reply => return reply,
         }
@@ -122,10 +143,15 @@ async fn now(client: &Client, endpoints: Vec<String>) -> Result<Vec<Member>> {
 
 /// Returns the member list from `endpoint`. A linearizable read on the same connection first ensures that this member
 /// is up to date.
-async fn members_of(client: &Client, endpoint: String) -> Result<Vec<Member>> {
+async fn view_of(client: &Client, endpoint: String) -> Result<View> {
     let one = client.alone(&endpoint).await?;
     one.kv_client().get("\0", None).await.map_err(read)?;
-    Ok(one.cluster_client().member_list().await.map_err(read)?.members().to_vec())
+    let list = one.cluster_client().member_list().await.map_err(read)?;
+    Ok(View {
+        endpoint,
+        cluster: list.header().map_or(0, ResponseHeader::cluster_id),
+        members: list.members().to_vec(),
+    })
 }
 
 /// Finds the member to remove by name, using `address` to choose between members with the same name. If no name

@@ -24,6 +24,9 @@ const WITHIN: Duration = Duration::from_secs(2);
 /// A cancelled request is applied completely or not at all. The exceptions are adding and removing a user, which can
 /// stop halfway. Repeat the call to complete them.
 pub(crate) async fn admin(client: &Client, request: &AdminRequest) -> Result<AdminReply> {
+    if !matches!(request, AdminRequest::Endpoints | AdminRequest::SetEndpoints(_)) {
+        client.check_endpoints().await?;
+    }
     match request {
         AdminRequest::AddUser { name, password } => users::add(client, name, password).await.map(done),
         AdminRequest::RemoveUser { name } => users::remove(client, name).await.map(done),

@@ -152,11 +152,12 @@ fn data(message: &str) -> Option<Failure> {
             ErrorKind::FutureRevision { current: Revision::ZERO },
             "the store has not reached that revision: it comes from another cluster, or from before a restore",
         ),
-        "database space exceeded" => (
-            ErrorKind::StorageFull,
-            "a member's database is over its quota (alarm NOSPACE): compact, defragment every member, then disarm the \
-             alarm",
-        ),
+        // etcd applies a write that passes its first quota check and fails the second (`quotaApplierV3` in its `apply.go`).
+        "database space exceeded" => {
+            let advice = "a member's database is over its quota (alarm NOSPACE): compact, defragment every member, then \
+                          disarm the alarm";
+            return Some(Failure::new(ErrorKind::StorageFull, Effect::Unreadable, advice));
+        }
         "requested lease not found" | "lease not found" => {
             (ErrorKind::LeaseNotFound, "the lease has expired or was revoked: grant a new one")
         }

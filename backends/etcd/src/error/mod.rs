@@ -12,7 +12,7 @@ pub(crate) mod messages;
 use std::error::Error as _;
 
 use kvdb_core::{Error, ErrorKind};
-use kvdb_net::{Call, ConnectError, Effect, Failure, root_cause, tls_problem};
+use kvdb_net::{Call, ConnectError, Disagreement, Effect, Failure, root_cause, tls_problem};
 use tonic::{Code, Status};
 
 use crate::connection::{Lost, Unreached};
@@ -86,6 +86,9 @@ fn transport(status: &Status) -> Option<Failure> {
     let source = status.source()?;
     if let Some(unreached) = source.downcast_ref::<Unreached>() {
         return Some(no_endpoint(unreached));
+    }
+    if let Some(disagreement) = source.downcast_ref::<Disagreement>() {
+        return Some(Failure::new(ErrorKind::InvalidConfig, Effect::Refused, disagreement.to_string()));
     }
     let unavailable = |message| Some(Failure::new(ErrorKind::Unavailable, Effect::Unknown, message));
     if let Some(lost) = source.downcast_ref::<Lost>() {

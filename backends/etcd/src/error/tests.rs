@@ -53,7 +53,7 @@ fn table() -> Vec<Row> {
         row(InvalidArgument, "etcdserver: key not found", K::NotFound, NEVER),
         row(OutOfRange, "etcdserver: mvcc: required revision has been compacted", K::Compacted { oldest: Revision::ZERO }, NEVER),
         row(OutOfRange, "etcdserver: mvcc: required revision is a future revision", K::FutureRevision { current: Revision::ZERO }, NEVER),
-        row(ResourceExhausted, "etcdserver: mvcc: database space exceeded", K::StorageFull, NEVER),
+        row(ResourceExhausted, "etcdserver: mvcc: database space exceeded", K::StorageFull, (Retry::Never, Retry::Ambiguous)),
         row(NotFound, "etcdserver: requested lease not found", K::LeaseNotFound, NEVER),
         row(Unknown, "lease not found", K::LeaseNotFound, NEVER),
         row(FailedPrecondition, "etcdserver: lease already exists", K::AlreadyExists, NEVER),

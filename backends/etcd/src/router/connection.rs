@@ -21,6 +21,8 @@ const WATCHES: usize = 64;
 /// An open connection. Each call uses a clone of the sender.
 #[derive(Debug)]
 pub(crate) struct Connection {
+    /// Tells this connection from all others.
+    pub(super) number: u64,
     pub(crate) sender: SendRequest<Body>,
     pub(crate) address: SocketAddr,
     pub(super) patience: Patience,

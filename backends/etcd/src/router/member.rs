@@ -132,7 +132,9 @@ impl Member {
             connect(addresses, &self.endpoint, options, Arc::downgrade(&calls), Arc::clone(&received)).await?;
         let patience = Patience::default();
         let budget = Semaphore::new(IN_FLIGHT);
-        let connection = Arc::new(Connection { sender, address, patience, watches: Arc::default(), calls, budget });
+        let number = rand::random();
+        let connection =
+            Arc::new(Connection { number, sender, address, patience, watches: Arc::default(), calls, budget });
         let dead = until_dead(Arc::downgrade(self), Arc::downgrade(&connection), received, Arc::clone(options));
         tokio::spawn(drive(driver, dead, Arc::downgrade(self)));
         Ok(connection)

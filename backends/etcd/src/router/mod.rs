@@ -6,6 +6,7 @@
 //! share one endpoint, [`Failover`] finds a healthy one.
 
 mod connection;
+mod identity;
 mod member;
 
 use std::sync::Arc;
@@ -13,16 +14,17 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use etcd_client::Channel;
-use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt};
 use http::{HeaderValue, Request, Response};
-use kvdb_net::{ConnectError, Endpoint, Pool, Server, State};
+use kvdb_net::{ConnectError, Disagreement, Endpoint, OneStore, Pool, Question, Server, State};
 use tokio::time::{Instant, sleep};
 use tonic::body::Body;
 use tonic::{Code, Status};
 use tower::util::{BoxCloneSyncService, service_fn};
 
 pub(crate) use self::connection::Connection;
+use self::identity::{ClusterId, cluster_of};
 pub(crate) use self::member::Member;
 use crate::connection::{ConnectionOptions, Lost, Unreached, is_unprocessed};
 use crate::error::{foreign, messages};
@@ -30,6 +32,9 @@ use crate::failover::{Failover, Search};
 
 /// The path of the call that opens a watch.
 pub(crate) const WATCH: &str = "/etcdserverpb.Watch/Watch";
+
+/// The path of the call that reads keys.
+pub(crate) const RANGE: &str = "/etcdserverpb.KV/Range";
 
 /// The path of the call that renews a lease.
 pub(crate) const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
@@ -67,8 +72,15 @@ pub(crate) struct Router {
     members: Arc<ArcSwap<Pool<Member>>>,
     options: Arc<ConnectionOptions>,
     pub(crate) failover: Arc<Failover>,
+    one_store: Arc<OneStore<ClusterId>>,
     /// How long a call waits for lookups before it fails. Its retry then also dials the members that have failed.
     lookup_patience: Duration,
+}
+
+/// Where a call is about to be sent.
+struct Chosen<'a> {
+    member: &'a Arc<Member>,
+    connection: &'a Connection,
 }
 
 impl Router {
@@ -81,6 +93,7 @@ impl Router {
             lookup_patience: options.connector.timeout,
             options,
             failover: Arc::default(),
+            one_store: Arc::default(),
         }
     }
 
@@ -111,6 +124,31 @@ impl Router {
             let current = kept.unwrap_or_else(|| rand::random_range(0..members.len().max(1)));
             Arc::new(Pool::new(members, current))
         });
+        self.one_store.reset();
+    }
+
+    /// Fails if the endpoints belong to different clusters. Call this before bypassing [`Self::route`], which checks its own calls.
+    pub(crate) async fn check_endpoints(&self) -> Result<(), Disagreement> {
+        self.check_move(self.current().as_ref().map(|(member, connection)| Chosen { member, connection })).await
+    }
+
+    async fn check_move(&self, chosen: Option<Chosen<'_>>) -> Result<(), Disagreement> {
+        if self.members.load().servers().len() < 2 {
+            return Ok(());
+        }
+        let members = Arc::clone(&self.members);
+        let options = Arc::clone(&self.options);
+        let number = chosen.as_ref().map_or(0, |chosen| chosen.connection.number);
+        let chosen = chosen.map(|chosen| Arc::clone(chosen.member));
+        let ask = move || {
+            let question = |member: &Arc<Member>| Question {
+                endpoint: member.endpoint.to_string(),
+                is_chosen: chosen.as_ref().is_some_and(|chosen| Arc::ptr_eq(chosen, member)),
+                answer: cluster_of(Arc::clone(member), Arc::clone(&options)).boxed(),
+            };
+            members.load().servers().iter().map(question).collect()
+        };
+        self.one_store.check(number, ask).await
     }
 
     /// Wraps the router in a channel for `etcd_client`.
@@ -144,6 +182,7 @@ impl Router {
             {
                 continue;
             }
+            self.check_move(Some(Chosen { member: &member, connection: &connection })).await?;
             let on_late = || {
                 self.failover.start(self.search(&member, &connection));
                 Arc::clone(&self.failover.late)

@@ -1,7 +1,7 @@
 //! Checks that a feed resumes in the same history that it was following. A cluster restored from a snapshot reuses the
 //! revisions after that snapshot without notifying clients. A feed's *lineage* is the evidence used to detect this.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -21,8 +21,9 @@ use crate::read::range;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Lineage {
     cluster: u64,
-    /// The highest Raft term seen. A restore resets the term.
-    term: u64,
+    /// The highest Raft term that each member has reported. A restore resets the term. Members' terms are not comparable,
+    /// because one that has caught up by snapshot reports an old term until it applies an entry.
+    terms: BTreeMap<u64, u64>,
     /// The state of one key at the feed's position: its revision and value, or `None` if it was absent.
     witness: Option<(Key, Option<(Revision, Bytes)>)>,
 }
@@ -34,9 +35,15 @@ impl Lineage {
         let Some(header) = header.filter(|header| header.cluster_id != 0) else { return true };
         let is_same = [0, header.cluster_id].contains(&self.cluster);
         if is_same {
-            (self.cluster, self.term) = (header.cluster_id, self.term.max(header.raft_term));
+            self.cluster = header.cluster_id;
+            let term = self.terms.entry(header.member_id).or_default();
+            *term = header.raft_term.max(*term);
         }
         is_same
+    }
+
+    fn has_older_term(&self, header: &PbResponseHeader) -> bool {
+        self.terms.get(&header.member_id).is_some_and(|term| (1..*term).contains(&header.raft_term))
     }
 
     /// Records a read of one key at the feed's position as the witness.
@@ -58,7 +65,7 @@ impl Lineage {
     pub(super) async fn check(&mut self, client: &Client, key: &[u8], position: Revision) -> Result<Revision> {
         let header = range(client, key, GetOptions::new().with_count_only()).await?.header.ok_or_else(mismatched)?;
         let current = revision(header.revision);
-        if current < position || (1..self.term).contains(&header.raft_term) || !self.accept(Some(&header)) {
+        if current < position || self.has_older_term(&header) || !self.accept(Some(&header)) {
             return Err(restored(current));
         }
         let Some((key, known)) = &self.witness else { return Ok(current) };
@@ -111,5 +118,20 @@ impl Broken {
 
     pub(super) fn remove(&self, place: &Place) {
         locked(&self.0).get_mut(place).and_then(Vec::pop);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_member_whose_own_term_has_fallen_was_restored() {
+        let header = |member_id, raft_term| PbResponseHeader { cluster_id: 9, member_id, revision: 1, raft_term };
+        let mut lineage = Lineage::default();
+        assert!(lineage.accept(Some(&header(1, 5))) && lineage.accept(Some(&header(2, 3))));
+        let older =
+            [header(1, 4), header(1, 5), header(2, 3), header(3, 1)].map(|header| lineage.has_older_term(&header));
+        assert_eq!(older, [true, false, false, false]);
     }
 }

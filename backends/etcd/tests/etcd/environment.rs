@@ -92,3 +92,13 @@ async fn the_variables_open_a_server_with_users_and_mutual_tls() {
     put_as("root:rootpw").await.unwrap();
     refused(put_as("root:wrong").await, &ErrorKind::Unauthenticated, "ETCDCTL_USER");
 }
+
+#[test]
+fn a_password_that_etcdctl_would_send_over_tls_is_not_sent_in_plain_text() {
+    let variables = [("ETCDCTL_ENDPOINTS", "https://127.0.0.1:1"), ("ETCDCTL_USER", "me:a")];
+    refused(read(PLAIN, &[], &variables), &ErrorKind::InvalidConfig, "etcd+https://");
+    for endpoint in [HTTP, HTTPS] {
+        adds(endpoint, &[], &variables, &[("username", "me"), ("password", "a")]);
+    }
+    adds(PLAIN, &[("username", "")], &variables, &[]);
+}

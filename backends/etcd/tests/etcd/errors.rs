@@ -1,8 +1,10 @@
 //! Checks the error kind that the backend returns for each request that a real server rejects.
 
+use kvdb_core::Kvdb as _;
 use kvdb_core::{AdminReply, AdminRequest, Backend, Batch, Bytes, Key, Op, Options, Read};
 use kvdb_core::{ErrorKind, KvdbExt, LeaseId, Retry};
 use kvdb_servers::EtcdSetup;
+use std::time::Duration;
 
 use crate::helpers::long_timeouts::{backend, open};
 use crate::helpers::{LIMIT, put, refused, start};
@@ -25,7 +27,7 @@ async fn a_full_database_is_reported_with_the_way_out() {
             break error;
         }
     };
-    assert_eq!((error.kind(), error.retry()), (&ErrorKind::StorageFull, Retry::Never), "{error:?}");
+    assert_eq!((error.kind(), error.retry()), (&ErrorKind::StorageFull, Retry::Ambiguous), "{error:?}");
     assert!(error.to_string().contains("defragment") && error.to_string().contains("alarm"), "{error}");
     assert!(store.get(&Key::from("a"), &Read::default()).await.unwrap().entry.is_some());
     let request = AdminRequest::ListMembers { within: Some(LIMIT) };
@@ -74,4 +76,28 @@ async fn a_user_without_the_right_is_refused() {
     let kv = open(&etcd.endpoints(), options).await.unwrap();
     refused(kv.get("a").await, &ErrorKind::PermissionDenied, "roles");
     refused(kv.put("a", "1").await, &ErrorKind::PermissionDenied, "roles");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: etcd; run: gate"]
+async fn a_put_that_fills_the_database_deletes_no_key_and_other_calls_stop() {
+    let etcd = start(EtcdSetup::default().extra_args(["--quota-backend-bytes=1048576"]));
+    let kv = open(&etcd.endpoints(), Options::new()).await.unwrap();
+    let keys = Vec::from_iter((0..16).map(|number| format!("k{number}")));
+    kv.put_many(keys.iter().map(|key| (key, "old"))).await.unwrap();
+    let held = kv.lock("held").await.unwrap();
+    let fill = async |key: &String| loop {
+        if let Err(error) = kv.put(key, vec![0; 20_000]).ttl(Duration::from_secs(3600)).await {
+            return assert_eq!(error, ErrorKind::StorageFull);
+        }
+    };
+    futures_util::future::join_all(keys.iter().map(fill)).await;
+    let endless = Duration::from_secs(3600);
+    assert_eq!(kv.lock("job").wait(endless).await.unwrap_err(), ErrorKind::StorageFull);
+    assert_eq!(kv.put("new", "1").if_absent().timeout(endless).await.unwrap_err(), ErrorKind::StorageFull);
+    held.release().await.unwrap();
+    // Closing waits for the revocations.
+    kv.close().await.unwrap();
+    let kv = open(&etcd.endpoints(), Options::new()).await.unwrap();
+    assert_eq!(kv.count("").await.unwrap(), 16);
 }

@@ -13,6 +13,7 @@ mod helpers;
 mod leases;
 mod lists;
 mod member_failures;
+mod one_store;
 mod options;
 mod past_revisions;
 mod previous_entries;

@@ -108,8 +108,7 @@ impl Request for Batch {
     }
 }
 
-/// Returns whether the store wrote nothing, for a reason that may apply to only some of the puts. `StorageFull` is
-/// excluded, because etcd can still apply the write that exceeds its quota.
+/// Returns whether the store wrote nothing, for a reason that may apply to only some of the puts.
 fn is_refusal(error: &Error) -> bool {
     use ErrorKind::{Contention, Internal, InvalidArgument, LeaseNotFound, PermissionDenied, TooLarge};
     error.retry() != Retry::Ambiguous

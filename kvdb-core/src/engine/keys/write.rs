@@ -136,6 +136,8 @@ impl Core {
                     let contention = Error::new(ErrorKind::Contention, "others kept writing the key; try again later");
                     deadline.pause(contention).await?;
                 }
+                // A full store would refuse the next attempt too.
+                Attempted::Unknown(error) if error == ErrorKind::StorageFull => return Err(error),
                 Attempted::Unknown(error) => match self.settle(&write, &attempt, before, error, deadline).await? {
                     Settled::Applied(applied) => return Ok(applied),
                     Settled::Again(again) => {

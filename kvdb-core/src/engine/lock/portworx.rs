@@ -103,6 +103,7 @@ impl Locks {
                 }
                 // Another process was faster.
                 Ok(Outcome::Conflict) => {}
+                Err(error) if error == ErrorKind::StorageFull => return Err(error),
                 // Consul refuses a key for 15 s after its holder's session has ended.
                 Err(error) if wait && (is_safe_to_repeat(&error) || error.retry() == Retry::Ambiguous) => {
                     backoff.pause().await;

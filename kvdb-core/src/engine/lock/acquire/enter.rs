@@ -214,7 +214,7 @@ impl Request {
     async fn end_own_lease(&self, attempt: &Attempt, error: Error, deadline: &mut Deadline) -> Result<()> {
         self.locks.end_later(&attempt.session);
         match (error.kind(), error.retry()) {
-            (ErrorKind::Timeout, _) => Err(error),
+            (ErrorKind::Timeout | ErrorKind::StorageFull, _) => Err(error),
             (ErrorKind::LeaseNotFound, _) | (_, Retry::Ambiguous) => deadline.pause(error).await,
             _ => Err(error),
         }
@@ -226,19 +226,28 @@ impl Request {
         let Attempt { session, keys, used } = attempt;
         let has_time = error != ErrorKind::Timeout;
         // An entry that is older or has a different record belongs to an earlier waiter whose release the store has lost.
-        if has_time
-            && let Ok(Fetched { entry: Some(entry), .. }) = core.fetch(&keys.waiter, deadline).await
-            && entry.value == self.record
-            && entry.created > *used
-        {
-            return Ok(Some(entry));
+        let fetched = if has_time { core.fetch(&keys.waiter, deadline).await.ok() } else { None };
+        match fetched {
+            Some(Fetched { entry: Some(entry), .. }) if entry.value == self.record && entry.created > *used => {
+                return Ok(Some(entry));
+            }
+            // The store has answered, so the write is no longer in flight. A cancel key would not fit either.
+            Some(_) if error == ErrorKind::StorageFull => {
+                leases.claims.forget(&keys.waiter);
+                return Err(error.with_retry(Retry::Never));
+            }
+            _ => {}
         }
         // The write may still be in flight, so create its cancel key. The next attempt uses different keys.
         session.keep_cancel_key(keys.cancel.clone());
         leases.cleanup.commit(cancel(keys.clone(), session));
         // That commit fails if the lease has ended, which would leave the claim behind.
         leases.cleanup.delete_claim(keys.waiter.clone());
-        if has_time { deadline.pause(error).await.map(|()| None) } else { Err(error) }
+        if has_time && error != ErrorKind::StorageFull {
+            deadline.pause(error).await.map(|()| None)
+        } else {
+            Err(error)
+        }
     }
 }
 
