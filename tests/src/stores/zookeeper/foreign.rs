@@ -25,9 +25,8 @@ pub(super) fn znodes() -> Proof {
     }
     let plain = format!("{uri}{NAMED}");
     ensure_eq!(kvdb(&["--store", &plain, "ls"])?, "leader\tthem\n");
-    // A key of kvdb beside those of another program.
-    let (_, out, delivered) = run(&uri, &["put", "leader", "us"])?;
-    ensure!(out.starts_with("created leader") && delivered.contains(NAMED), "{out:?} {delivered:?}");
+    let (success, out, delivered) = run(&uri, &["put", "leader", "us"])?;
+    ensure!(!success && delivered.contains(NAMED), "{out:?} {delivered:?}");
     ensure_eq!(kvdb(&["--store", &plain, "get", "leader"])?, "them");
     kvdb(&["--store", &plain, "put", "leader", "us", "--if-value", "them"])?;
     ensure!(zookeeper.cli(&["get /app/leader"])?.contains("us"), "zkCli sees another value");
