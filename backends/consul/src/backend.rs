@@ -1,5 +1,4 @@
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -19,10 +18,12 @@ use crate::client::Client;
 use crate::client::api::Item;
 use crate::client::budget::OWN_QUERIES;
 use crate::config::ConsulConfig;
+use crate::keys::omitted::Acls;
 use crate::protocol::marker::Depth;
 use crate::protocol::sizes::Sizes;
 use crate::state::key_cache::KeyCache;
 use crate::state::last_index::LastIndex;
+use crate::state::returned::Returned;
 use crate::state::sessions::{OwnSessions, SessionNode};
 use crate::state::waiters::SharedQueries;
 use crate::state::{Shared, ttl_bounds};
@@ -103,7 +104,7 @@ impl ConsulBackend {
     ///
     /// # Errors
     /// Returns `InvalidConfig` before connecting if an option or endpoint is invalid, or if `batch` is on, which needs
-    /// [`ConsulConfig::open`].
+    /// [`ConsulConfig::open`]. It also returns `InvalidConfig` if the agents belong to different clusters.
     pub async fn open(endpoints: &[String], config: &ConsulConfig) -> Result<Self> {
         if config.batch {
             return Err(invalid(
@@ -116,8 +117,9 @@ impl ConsulBackend {
     async fn start(endpoints: &[String], config: &ConsulConfig) -> Result<Self> {
         let client = Client::new(config, endpoints)?;
         // If this fails, the bounds are taken from the first rejected grant.
-        let bounds =
-            tokio::time::timeout(DEFAULT_TIMEOUT, ttl_bounds::read(&client, config.datacenter.as_deref())).await;
+        let bounds = tokio::time::timeout(DEFAULT_TIMEOUT, ttl_bounds::read(&client, config.datacenter.as_deref()));
+        let (bounds, checked) = tokio::join!(bounds, client.check_endpoints());
+        checked?;
         let shared = Shared {
             client,
             gate: Gate::default(),
@@ -129,7 +131,8 @@ impl ConsulBackend {
             sessions: OwnSessions::default(),
             own_queries: Arc::new(Semaphore::new(OWN_QUERIES)),
             queries: SharedQueries::new(),
-            filtered_lists: AtomicU64::new(0),
+            returned: Returned::new(),
+            acls: Acls::default(),
             bounds: ttl_bounds::Bounds::new(bounds.ok().flatten()),
             node: SessionNode::new(config),
             lock_delay: if config.lock_delay { lock_delay::LONGEST } else { Duration::ZERO },
@@ -173,7 +176,11 @@ impl Backend for ConsulBackend {
     async fn commit(&self, batch: &Batch) -> Result<Outcome> {
         let shared = self.open_shared()?;
         check_batch(batch, &self.limits())?;
-        shared.commit(batch).await
+        let outcome = shared.commit(batch).await?;
+        if let Outcome::Committed { revision, .. } = &outcome {
+            shared.returned.note(revision.get());
+        }
+        Ok(outcome)
     }
 
     /// Reads at most `max_txn_ops` keys at one revision.
@@ -241,13 +248,13 @@ impl Backend for ConsulBackend {
     fn details(&self) -> Vec<(&'static str, String)> {
         let mut details = vec![(details::ENDPOINTS, self.0.client.endpoints().join(","))];
         details.extend(self.0.client.keyspace().map(|keyspace| (details::KEYSPACE, keyspace)));
-        let filtered = self.0.filtered_lists.load(Ordering::Relaxed);
-        details.extend((filtered > 0).then(|| (details::FILTERED_LISTS, filtered.to_string())));
+        details.push((details::MAY_HIDE_KEYS, true.to_string()));
         details
     }
 
     async fn close(&self) -> Result<()> {
         self.0.gate.close();
+        self.0.client.stop_checks();
         Ok(())
     }
 }

@@ -55,6 +55,17 @@ pub(crate) fn is_about_key(error: &Error) -> bool {
     refusal(error).is_some_and(|it| matches!(it.status, 400 | 500) && it.text.to_ascii_lowercase().contains("key"))
 }
 
+/// Returns whether Consul's ACLs or a gateway's rules have rejected the request.
+pub(crate) fn is_forbidden(error: &Error) -> bool {
+    *error.kind() == ErrorKind::PermissionDenied
+        || (*error.kind() == ErrorKind::Unavailable
+            && [401, 403, 404, 405].iter().any(|status| has_status(error, *status)))
+}
+
+pub(crate) const NO_NODE: &str = "Missing node registration";
+
+pub(crate) const NEEDS_SERVER: &str = "cross datacenter lock must be created at server agent";
+
 pub(crate) const NO_PATH: &str = "No path to datacenter";
 
 /// Returns the error for an unreachable datacenter. It has replied before, so its name is not the problem.
@@ -161,7 +172,7 @@ const BAD_KEY: &str = "this Consul refuses the name of a key: give the key anoth
 const TOO_LARGE: &str = "the request is above Consul's `limits.txn_max_req_len`, its `limits.kv_max_value_size` or its \
     number of operations: set `max_request_bytes`, `max_value_bytes` and `max_txn_ops` to the agent's limits";
 
-const NO_NODE: &str = "the session's node is not in the catalog of the datacenter: wait for the agent to join, or set \
+const UNREGISTERED: &str = "the session's node is not in the catalog of the datacenter: wait for the agent to join, or set \
     `session_node` to a registered node";
 
 const TOO_MANY: &str = "the agent has too many connections or requests from here: see its \
@@ -209,8 +220,12 @@ fn server_failure(text: &str) -> Failure {
         is(ErrorKind::Unavailable, NotDone, "the agent knows no server that is alive")
     } else if text.starts_with("Remote DC has no server currently reachable") {
         is(ErrorKind::Unavailable, NotDone, "no server of the datacenter can be reached")
-    } else if text.contains("Missing node registration") {
-        is(ErrorKind::Unavailable, NotDone, NO_NODE)
+    } else if text.contains(NO_NODE) {
+        is(ErrorKind::Unavailable, NotDone, UNREGISTERED)
+    } else if text.starts_with(NEEDS_SERVER) {
+        let advice = "a client agent creates no session in another datacenter: connect to a server, or to an agent of that \
+                      datacenter";
+        is(ErrorKind::Unavailable, NotDone, advice)
     } else if text.starts_with(NO_PATH) {
         is(ErrorKind::InvalidConfig, Refused, "the servers know no such datacenter")
     } else {

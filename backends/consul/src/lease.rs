@@ -3,13 +3,16 @@
 use std::time::Duration;
 
 use kvdb_core::{Capabilities, Error, ErrorKind, LeaseId, Result, Retry};
+use serde_json::json;
 
 use crate::client::Request;
 use crate::client::api::{NewSession, Session};
 use crate::config::LONGEST;
-use crate::error::{has_text, lease_gone};
+use crate::config::scope::REGISTER;
+use crate::error::{NEEDS_SERVER, NO_NODE, has_text, is_forbidden, lease_gone};
 use crate::protocol::duration;
 use crate::state::Shared;
+use crate::state::sessions::{AGENTLESS, Node};
 
 /// The name of each session that this library creates.
 const NAME: &str = "kvdb";
@@ -64,15 +67,38 @@ impl Shared {
         }
     }
 
-    /// Creates a session. A remote datacenter does not know the agent's node, so the session falls back to one of its servers.
+    /// Creates a session on the best node that the handle may use.
     async fn create(&self, ttl: Duration, lock_delay: Duration) -> Result<Created> {
-        let node = self.node.name().clone();
-        match self.create_on(node.as_deref(), ttl, lock_delay).await {
-            Err(error) if self.node.may_change && has_text(&error, "Missing node registration") => {
-                let server = self.healthy_server().await?.ok_or(error)?;
-                let made = self.create_on(Some(&server), ttl, lock_delay).await?;
-                *self.node.name() = Some(server);
-                Ok(made)
+        let mut node = self.node.lock().clone();
+        if matches!(node, Node::Agentless) {
+            match self.create_agentless(ttl, lock_delay).await {
+                Err(error) if is_forbidden(&error) => node = Node::Agent,
+                made => return made,
+            }
+        }
+        let made = match self.create_on(node.name(), ttl, lock_delay).await {
+            Err(error) if self.node.may_be_remote && !matches!(node, Node::Named(_)) && has_text(&error, NO_NODE) => {
+                node = Node::Server(self.healthy_server().await?.ok_or(error)?);
+                self.create_on(node.name(), ttl, lock_delay).await?
+            }
+            made => made?,
+        };
+        if matches!(std::mem::replace(&mut *self.node.lock(), node), Node::Agentless) {
+            tracing::info!(
+                "the token may not use the node `{AGENTLESS}`, so restarting the agent ends this handle's sessions"
+            );
+        }
+        Ok(made)
+    }
+
+    /// Creates a session on the agentless node, and registers that node if it is missing.
+    async fn create_agentless(&self, ttl: Duration, lock_delay: Duration) -> Result<Created> {
+        match self.create_on(Some(AGENTLESS), ttl, lock_delay).await {
+            Err(error) if has_text(&error, NO_NODE) => {
+                // The catalog requires an address, but nothing connects to it.
+                let node = json!({ "Node": AGENTLESS, "Address": "127.0.0.1", "SkipNodeUpdate": true });
+                self.client.send(&Request::put(REGISTER, node.to_string()).repeatable()).await?;
+                self.create_on(Some(AGENTLESS), ttl, lock_delay).await
             }
             made => made,
         }
@@ -90,7 +116,14 @@ impl Shared {
         let session = NewSession { name: NAME, ttl, behavior: "delete", lock_delay, node, node_checks: [] };
         let body = serde_json::to_vec(&session)
             .map_err(|source| Error::new(ErrorKind::Internal, "a session has no JSON form").with_source(source))?;
-        self.client.send(&Request::put("/v1/session/create", body)).await?.json()
+        match self.client.send(&Request::put("/v1/session/create", body)).await {
+            // If the handle has created a session before, one of its endpoints leads to a server at times.
+            Err(error) if has_text(&error, NEEDS_SERVER) && self.sessions.lock().is_empty() => {
+                Err(Error::new(ErrorKind::Unsupported(Capabilities::LEASES), error.message().to_owned())
+                    .with_source(error))
+            }
+            reply => reply?.json(),
+        }
     }
 
     pub(crate) async fn keep_alive(&self, lease: &LeaseId) -> Result<Duration> {

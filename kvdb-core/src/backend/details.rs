@@ -7,10 +7,11 @@ pub const ADVICE: &str = "advice";
 pub const CREATED_REVISION: &str = "created_revision";
 /// The servers, separated by commas. They identify a mirror's source if it has no [`STORE`].
 pub const ENDPOINTS: &str = "endpoints";
-/// How many listings may have omitted keys that the user isn't allowed to see. `kvdb export` warns about them.
-pub const FILTERED_LISTS: &str = "filtered_lists";
 /// The options that select a keyspace on the server, such as a database. A mirror records them in its position.
 pub const KEYSPACE: &str = "keyspace";
+/// Present if a listing can silently omit keys that the user may not read. A watch or a mirror then reads a key
+/// that a listing lacks, before it takes it for deleted.
+pub const MAY_HIDE_KEYS: &str = "may_hide_keys";
 /// The store's file, which the log wrapper refuses to write to.
 pub const PATH: &str = "path";
 /// The store's unique ID, which identifies a mirror's source.

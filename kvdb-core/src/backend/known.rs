@@ -23,6 +23,11 @@ impl Known {
         Self { entries: BTreeMap::new(), values }
     }
 
+    /// Returns the keys in order.
+    pub fn keys(&self) -> impl Iterator<Item = &Key> {
+        self.entries.keys()
+    }
+
     /// Adds or replaces an entry.
     pub fn put(&mut self, entry: &Entry) {
         self.insert(entry);

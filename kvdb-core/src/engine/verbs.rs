@@ -189,7 +189,7 @@ async fn close(core: Arc<Core>, leases: Arc<Leases>, is_blocked: oneshot::Sender
 impl Kvdb for Snapshot {
     fn info(&self) -> Info {
         let directories = self.directories().map(<[String]>::to_vec);
-        Info { directories, hides_keys: self.store().info().hides_keys, ..self.core().info() }
+        Info { directories, ..self.core().info() }
     }
 
     fn capabilities(&self) -> Capabilities {

@@ -64,8 +64,6 @@ pub struct Dump {
     /// The directories that the dump was taken of. Each ends with a slash, except for `""`, which is the whole
     /// domain. A dump of version 1 does not record them.
     pub directories: Option<Vec<String>>,
-    /// Whether the store has hidden some keys of those directories, because their reader lacked a permission.
-    pub is_partial: bool,
     /// The keys and their values.
     pub pairs: Vec<KvPair>,
 }
@@ -169,8 +167,8 @@ impl<W: Write> DumpWriter<W> {
     /// # Errors
     /// Returns an error if the underlying writer fails.
     pub fn of<K: Kvdb + ?Sized>(source: &K, to: W, revision: Revision) -> io::Result<Self> {
-        let Info { domain, directories, hides_keys: is_partial, .. } = source.info();
-        Self::begin(to, &Dump { revision, domain: Some(domain), directories, is_partial, pairs: Vec::new() })
+        let Info { domain, directories, .. } = source.info();
+        Self::begin(to, &Dump { revision, domain: Some(domain), directories, pairs: Vec::new() })
     }
 
     /// Writes everything of `header` but its pairs.
@@ -181,9 +179,6 @@ impl<W: Write> DumpWriter<W> {
         }
         if let Some(directories) = &header.directories {
             write!(to, r#","directories":{}"#, serde_json::to_string(directories)?)?;
-        }
-        if header.is_partial {
-            to.write_all(br#","partial":true"#)?;
         }
         to.write_all(br#","pairs":["#)?;
         Ok(Self { to, is_empty: true })
@@ -368,7 +363,7 @@ impl<'de> Visitor<'de> for &mut Reader<'_> {
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<(), A::Error> {
         const REQUIRED: usize = 4;
-        const FIELDS: &[&str] = &["format", "version", "revision", "pairs", "domain", "directories", "partial"];
+        const FIELDS: &[&str] = &["format", "version", "revision", "pairs", "domain", "directories"];
         let mut header = Header { format: FORMAT.to_owned(), version: VERSION };
         let mut seen = Vec::new();
         while let Some(name) = map.next_key::<String>()? {
@@ -384,7 +379,6 @@ impl<'de> Visitor<'de> for &mut Reader<'_> {
                 "revision" => self.header.revision = map.next_value()?,
                 "domain" => self.header.domain = map.next_value()?,
                 "directories" => self.header.directories = map.next_value()?,
-                "partial" => self.header.is_partial = map.next_value()?,
                 _ => map.next_value_seed(Pairs(&mut *self))?,
             }
             self.accept::<_, A::Error>(header.check())?;

@@ -27,8 +27,6 @@ pub struct Info {
     pub(crate) turns: Turns,
     /// The directories whose keys a list of the whole domain returns. It is `None` if those keys form no directories.
     pub(crate) directories: Option<Vec<String>>,
-    /// Whether the store has reported that it left keys out of a list.
-    pub(crate) hides_keys: bool,
 }
 
 impl Info {
@@ -38,7 +36,6 @@ impl Info {
         details: Vec<(&'static str, String)>,
         turns: Turns,
     ) -> Self {
-        let hides_keys = details.iter().any(|(name, _)| *name == crate::backend::details::FILTERED_LISTS);
         Self {
             backend,
             domain,
@@ -48,7 +45,6 @@ impl Info {
             compat: Compat::None,
             turns,
             directories: Some(vec![String::new()]),
-            hides_keys,
         }
     }
 

@@ -17,13 +17,17 @@ pub struct WatchSpec {
     pub after: Option<Revision>,
     /// Whether each change should include the key's previous entry.
     pub previous: bool,
+    /// When the application supplied `after`, if the engine has read the range since. A backend that trusts its own recent
+    /// revisions must not count those reads. This field is not serialized.
+    #[serde(skip)]
+    pub supplied_at: Option<tokio::time::Instant>,
 }
 
 impl WatchSpec {
     /// Creates the parameters for watching `range`, starting after the given revision, or now if `after` is `None`.
     #[must_use]
     pub const fn new(range: KeyRange, after: Option<Revision>, previous: bool) -> Self {
-        Self { range, after, previous }
+        Self { range, after, previous, supplied_at: None }
     }
 }
 

@@ -1,13 +1,10 @@
 //! Tests restoring a domain from a dump (contract 13.41), and snapshots of a past revision.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use kvdb_core::backend::decorator::Decorator;
-use kvdb_core::backend::details;
 use kvdb_core::prelude::*;
 use kvdb_core::recipes::{Dump, DumpWriter, Restore};
-use kvdb_core::{Backend, Bytes, Capabilities, SnapshotOptions};
+use kvdb_core::{Bytes, Capabilities, SnapshotOptions};
 use kvdb_testsuite::help::{drop_after, expect_kind};
 use kvdb_testsuite::{Ctx, Proof, ensure, ensure_eq};
 
@@ -23,7 +20,6 @@ tests! {
         "9.12 a snapshot of a past revision undoes a change without a backup" => past_revision;
     }
     Simulator {
-        "13.41 a dump of a store that hides keys deletes nothing" => hidden_keys;
         "13.41 a dump that records no directories deletes only in those that the caller names" => version_1;
     }
 }
@@ -243,37 +239,5 @@ async fn version_1(ctx: Ctx) -> Proof {
     ensure_eq!(kv.list("").names().await?, ["a/1", "b/1"]);
     Restore::new(&kv, backup).directory("").run().await?;
     ensure_eq!(kv.list("").names().await?, ["a/1"]);
-    Ok(())
-}
-
-#[derive(Debug)]
-struct Filtered(Arc<dyn Backend>);
-
-impl Decorator for Filtered {
-    fn inner(&self) -> &dyn Backend {
-        &*self.0
-    }
-
-    fn details(&self) -> Vec<(&'static str, String)> {
-        vec![(details::FILTERED_LISTS, "1".to_owned())]
-    }
-}
-
-async fn hidden_keys(ctx: Ctx) -> Proof {
-    let kv = ctx.open().await?;
-    let restricted = ctx.open_over(Options::new(), Filtered).await?;
-    kv.put("visible", "1").await?;
-    let backups = [dump(&restricted).await?, dump_snapshot(&restricted, &[], SnapshotOptions::default()).await?];
-    kv.put("hidden", "1").await?;
-    for backup in backups {
-        ensure_eq!(Restore::new(&kv, backup).run().await?.deleted, 0);
-    }
-    let backup = dump_snapshot(&restricted, &["d"], SnapshotOptions::default()).await?;
-    for directory in ["", "d"] {
-        expect_kind(Restore::new(&kv, backup.clone()).directory(directory).run().await, &ErrorKind::InvalidArgument)?;
-    }
-    let mut undo = Vec::new();
-    ensure!(Restore::new(&restricted, backup).preview().await?.save(&mut undo).is_ok());
-    ensure!(Dump::parse(&undo)?.is_partial);
     Ok(())
 }

@@ -127,6 +127,9 @@ impl fmt::Debug for Base64<'_> {
 pub(crate) struct TxnReply {
     pub(crate) results: Option<Vec<TxnResult>>,
     pub(crate) errors: Option<Vec<TxnError>>,
+    /// Whether results were omitted that the token may not read. Reported since Consul 1.11.
+    #[serde(rename = "ResultsFilteredByACLs")]
+    pub(crate) is_filtered: bool,
 }
 
 /// The entry that one operation wrote or read. Deletions and failed conditions have none.

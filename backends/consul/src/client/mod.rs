@@ -9,6 +9,7 @@ mod dial;
 mod gateway;
 mod host;
 mod http_client;
+mod identity;
 mod outcome;
 mod request;
 mod route;
@@ -22,7 +23,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use kvdb_core::{Error, ErrorKind, Result, Secret};
-use kvdb_net::{Call, Credential, Lookups, Pool, invalid};
+use kvdb_net::{Call, Credential, Lookups, OneStore, Pool, invalid};
 use reqwest::header::{AUTHORIZATION, HeaderMap};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
@@ -32,6 +33,7 @@ use crate::client::connections::{Lane, NEW_REPLY};
 use crate::client::dial::{Dialer, Purpose};
 use crate::client::gateway::User;
 use crate::client::host::Slot;
+use crate::client::identity::Peers;
 use crate::client::outcome::Outcome;
 use crate::client::request::receive;
 pub(crate) use crate::client::request::{Reply, Request};
@@ -50,6 +52,7 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) struct Client {
     config: ConsulConfig,
     agents: RwLock<Arc<Pool<Agent>>>,
+    one_store: OneStore<Peers>,
     token: Credential,
     user: Option<User>,
     pub(crate) scope: Scope,
@@ -73,6 +76,7 @@ impl Client {
         Ok(Self {
             config: config.clone(),
             agents: RwLock::new(agents(config, endpoints)?),
+            one_store: OneStore::default(),
             token: token::read(config)?,
             user: User::read(config)?,
             scope: config.scope()?,
@@ -129,18 +133,24 @@ impl Client {
         }
         let agents = agents(&self.config, endpoints)?;
         *self.agents.write().unwrap_or_else(PoisonError::into_inner) = agents;
+        self.one_store.reset();
         Ok(())
     }
 
-    /// Sends a request to the current agent. If that fails and definitely wrote nothing, tries the other agents in
-    /// turn. A late read stays open while the next agent is tried, because the servers may only be slow.
-    async fn send_with(&self, request: &Request, token: &Secret, login: Option<&(&User, Secret)>) -> Result<Reply> {
+    fn headers(&self, token: &Secret, login: Option<&(&User, Secret)>) -> Result<HeaderMap> {
         let mut headers = token::headers(token).inspect_err(|_| {
             self.token.reload(token);
         })?;
         if let Some((user, password)) = login {
             headers.insert(AUTHORIZATION, user.header(password)?);
         }
+        Ok(headers)
+    }
+
+    /// Sends a request to the current agent. If that fails and definitely wrote nothing, tries the other agents in
+    /// turn. A late read stays open while the next agent is tried, because the servers may only be slow.
+    async fn send_with(&self, request: &Request, token: &Secret, login: Option<&(&User, Secret)>) -> Result<Reply> {
+        let headers = self.headers(token, login)?;
         let agents = &self.agents();
         let headers = &headers;
         let late = &Arc::new(Notify::new());
@@ -185,6 +195,10 @@ impl Client {
                     agent.health.failed();
                     failure = Some(error);
                 }
+                Outcome::Declined(error) => {
+                    agent.health.replied();
+                    failure.get_or_insert(error);
+                }
                 Outcome::RequestFailed(error) => {
                     agent.health.failed();
                     return Err(error);
@@ -220,7 +234,8 @@ impl Client {
         Some(error.into())
     }
 
-    /// Like [`Client::ask`], but first verifies that the agent supports the configured namespace and partition.
+    /// Like [`Client::ask`], but first verifies that the agent belongs to the same cluster as the others, and that it
+    /// supports the configured namespace and partition.
     async fn ask_in_scope(
         &self,
         agent: &Arc<Agent>,
@@ -230,6 +245,11 @@ impl Client {
         headers: &HeaderMap,
         late: &Arc<Notify>,
     ) -> Option<Result<Reply>> {
+        if request.path != LEADER
+            && let Err(error) = self.check_move(agent, agents, headers).await
+        {
+            return Some(Err(error));
+        }
         if self.scope.applies_to(&request.path) && !agent.knows_scope.load(Relaxed) {
             for probe in self.scope.probes() {
                 let get = Request::get(probe.path.clone());

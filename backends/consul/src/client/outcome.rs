@@ -4,7 +4,7 @@ use kvdb_core::{Error, ErrorKind, Result, Retry};
 
 use crate::client::route::LEADER;
 use crate::client::{Reply, Request};
-use crate::error::is_rerouted;
+use crate::error::{NEEDS_SERVER, has_text, is_rerouted};
 
 /// How an attempt at one agent has ended.
 pub(super) enum Outcome {
@@ -20,6 +20,8 @@ pub(super) enum Outcome {
     /// The agent is unreachable, but the request must not go to another one. Either it may have been applied, or it is a blocking
     /// query that has timed out. Another agent would hold that query just as long, so its watch would not notice the outage.
     RequestFailed(Error),
+    /// The agent is healthy, but only a server can do this. The request continues at the next agent.
+    Declined(Error),
     /// The agent timed out waiting for a leader. The request fails, because the other agents would wait just as long.
     NoQuorum(Error),
     /// The agent reports that it knows no leader, so the next one is asked. A write would wait for a leader at this agent, and
@@ -44,6 +46,9 @@ impl Outcome {
         };
         if is_rerouted(&error) {
             return Self::Rerouted(error);
+        }
+        if has_text(&error, NEEDS_SERVER) {
+            return Self::Declined(error);
         }
         let had_no_effect = error.retry() == Retry::Safe;
         if had_no_effect && has_new_agents() {

@@ -13,7 +13,30 @@ use crate::config::ConsulConfig;
 
 pub(crate) fn read(endpoints: &[String], options: Options, environment: &Environment) -> Result<Options> {
     let options = with_tls(endpoints, options, environment)?;
-    Ok(with_user(with_token(options, environment)?, environment))
+    let complete = with_user(with_token(options.clone(), environment)?, environment);
+    let is_added = |name| options.get(name).is_none() && complete.get(name).is_some();
+    let expects_tls = environment.get("CONSUL_HTTP_ADDR").is_some_and(|address| address.starts_with("https://"));
+    if expects_tls
+        && ["acl_token", "acl_token_file", "password"].into_iter().any(is_added)
+        && is_plain_by_default(endpoints, &options)
+    {
+        return Err(invalid(
+            "CONSUL_HTTP_ADDR uses https, but this URI would send the environment's token or password in plain text: write \
+             consul+https://, or consul+http:// if you mean that, or add `read_env=false` to send neither",
+        ));
+    }
+    Ok(complete)
+}
+
+/// Returns whether the handle would connect without TLS, although the user has not asked for that.
+fn is_plain_by_default(endpoints: &[String], options: &Options) -> bool {
+    let is_plain =
+        ConsulConfig::read(options).is_ok_and(|own| own.servers(endpoints).is_ok_and(|(_, tls)| tls.is_none()));
+    is_plain && has_no_scheme(endpoints, options)
+}
+
+fn has_no_scheme(endpoints: &[String], options: &Options) -> bool {
+    options.get("transport_scheme").is_none() && uses_tls(endpoints, Some("https"), None).is_ok()
 }
 
 fn with_token(options: Options, environment: &Environment) -> Result<Options> {
@@ -48,8 +71,7 @@ fn with_tls(endpoints: &[String], mut options: Options, environment: &Environmen
     };
     let Ok((agents, tls)) = own.servers(endpoints) else { return Ok(options) };
     if tls.is_none() {
-        let may_switch = options.get("transport_scheme").is_none() && uses_tls(endpoints, Some("https"), None).is_ok();
-        if !may_switch || flag(environment, "CONSUL_HTTP_SSL")? != Some(true) {
+        if !has_no_scheme(endpoints, &options) || flag(environment, "CONSUL_HTTP_SSL")? != Some(true) {
             return Ok(options);
         }
         // Switching to TLS would change the default port.

@@ -56,7 +56,8 @@ pub struct ConsulConfig {
     /// The maximum bytes per second that a watch reads while its directory keeps changing. Consul sends the whole directory
     /// for each change. With the default of 8 MiB, a 2 MiB directory is read four times a second. 0 means no limit.
     pub watch_rate: u32,
-    /// The node that sessions belong to. Default: the agent's node; in another datacenter, one of its servers.
+    /// The node that sessions belong to. An empty name means the agent's node. Default: the agentless node `kvdb`,
+    /// which is registered if it is missing. If the token may not do that, the default is the agent's node.
     pub session_node: Option<String>,
     /// Whether a lock's next holder must wait out the lock delay if the previous holder's session ended early. Default `true`.
     pub lock_delay: bool,

@@ -11,6 +11,9 @@ use serde::Serialize;
 
 use crate::error::{has_status, has_text};
 
+/// The endpoint that adds a node to the catalog of a partition.
+pub(crate) const REGISTER: &str = "/v1/catalog/register";
+
 /// The partition and namespace. They are serialized into each transaction operation.
 #[derive(Clone, Debug, Default, Serialize)]
 #[serde(rename_all = "PascalCase")]
@@ -48,7 +51,7 @@ impl Scope {
     /// partition.
     pub(crate) fn applies_to(&self, path: &str) -> bool {
         self.options().next().is_some()
-            && ["/v1/kv/", "/v1/txn", "/v1/session/"].iter().any(|start| path.starts_with(start))
+            && ["/v1/kv/", "/v1/txn", "/v1/session/", REGISTER].iter().any(|start| path.starts_with(start))
     }
 
     pub(crate) fn parameters(&self, path: &str) -> impl Iterator<Item = (&'static str, &str)> {

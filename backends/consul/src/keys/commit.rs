@@ -28,6 +28,11 @@ enum Verdict {
     Again,
 }
 
+/// Returns a random number that clients with signed or floating-point numbers can read too.
+fn random_flags() -> u64 {
+    rand::random_range(1..1 << 53)
+}
+
 /// A marker and the random number that is written with it.
 struct Marker {
     key: String,
@@ -129,7 +134,7 @@ impl Shared {
                 (None, None) if matches!(op, Op::Put { .. }) && !previous => State::Unknown,
                 (_, None) => State::Free,
             };
-            Ok(Expected { state, sure, flags: rand::random() })
+            Ok(Expected { state, sure, flags: random_flags() })
         };
         batch.ops.iter().map(expected).collect()
     }
@@ -142,7 +147,7 @@ impl Shared {
         let deleted = key_of(deleted)?;
         // This key's path may be shallower than the current marker depth. If so, fall back to a higher directory.
         let place = (0..=self.depth.get()).rev().find_map(|depth| Some((marker(deleted, depth)?, depth)));
-        Ok(place.map(|(key, depth)| Marker { key, depth, flags: rand::random() }))
+        Ok(place.map(|(key, depth)| Marker { key, depth, flags: random_flags() }))
     }
 
     /// Handles a batch that involves at most one key and writes nothing. A plain read checks the key and also returns

@@ -2,5 +2,6 @@
 
 mod check;
 pub(crate) mod commit;
+pub(crate) mod omitted;
 pub(crate) mod read;
 pub(crate) mod transaction;

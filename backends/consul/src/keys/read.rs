@@ -1,6 +1,5 @@
 //! Reads of one key, of several at one revision, and of ranges.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use kvdb_core::{Consistency, Entry, Error, ErrorKind, Fetched, Key, KeyRange, Page, Read, Result, Revision, Scan};
@@ -9,7 +8,7 @@ use serde::de::DeserializeOwned;
 
 use crate::client::api::{Item, KvOp, TxnReply, txn_body};
 use crate::client::{Reply, Request};
-use crate::error::{is_about_key, operation_refused};
+use crate::error::{is_about_key, is_forbidden, operation_refused};
 use crate::keys::transaction::{State, state_in_refusal};
 use crate::protocol::key_path::{common_prefix, encoded, key, name};
 use crate::protocol::marker::is_marker;
@@ -43,6 +42,10 @@ impl Shared {
         if self.client.paths.part(name) != name {
             return Ok(None);
         }
+        self.read_path(name, query, hold).await
+    }
+
+    async fn read_path(&self, name: &str, query: &str, hold: Option<&Hold>) -> Result<Option<Reply>> {
         let path = format!("/v1/kv/{}?{query}", encoded(name));
         let request = match hold {
             Some(Hold { index, wait }) => {
@@ -59,7 +62,16 @@ impl Shared {
     /// Reads `prefix`, shortened if necessary to the part that the agents accept in a URL path.
     pub(crate) async fn read_prefix(&self, prefix: &str, query: &str, hold: Option<&Hold>) -> Result<Reply> {
         loop {
-            if let Some(reply) = self.read_key(self.client.paths.part(prefix), query, hold).await? {
+            let part = self.client.paths.part(prefix);
+            let longer = prefix.get(..self.client.paths.part(&prefix.replace('%', "_")).len()).unwrap_or(part);
+            let reply = match self.read_path(part, query, hold).await {
+                // With `enable_key_list_policy`, the token may list only its own prefix. Most agents accept a `%` in it.
+                Err(error) if error == ErrorKind::PermissionDenied && longer.len() > part.len() => {
+                    Box::pin(self.read_path(longer, query, hold)).await?
+                }
+                reply => reply?,
+            };
+            if let Some(reply) = reply {
                 return Ok(reply);
             }
         }
@@ -72,6 +84,7 @@ impl Shared {
             Some(entry) => self.keys.note(entry),
             None => self.keys.forget(key),
         }
+        self.returned.note(revision.get());
         if mode(read) != STALE {
             self.queries.sightings.note(&KeyRange::single(key.clone()), revision, entry.as_slice());
         }
@@ -90,7 +103,10 @@ impl Shared {
     /// Converts a reply's index to a revision. `before` is the handle's last index at the time the request was sent.
     fn revision(&self, mode: &str, before: u64, index: u64) -> Revision {
         self.last_index.saw(index);
-        Revision::new(if mode == STALE { index } else { index.max(before) })
+        self.returned.note(index);
+        let revision = if mode == STALE { index } else { index.max(before) };
+        self.returned.note(revision);
+        Revision::new(revision)
     }
 
     /// Uses a transaction to read a key that cannot appear in a URL. Transactions return no index, so if the handle has
@@ -128,6 +144,17 @@ impl Shared {
 
     /// Returns every entry of a range at one index.
     pub(crate) async fn snapshot(&self, range: &KeyRange, mode: &str, hold: Option<&Hold>) -> Result<RangeSnapshot> {
+        self.snapshot_for(range, std::slice::from_ref(range), mode, hold).await
+    }
+
+    /// Like [`Self::snapshot`], for a caller that uses only the `wanted` parts of the range.
+    async fn snapshot_for(
+        &self,
+        range: &KeyRange,
+        wanted: &[KeyRange],
+        mode: &str,
+        hold: Option<&Hold>,
+    ) -> Result<RangeSnapshot> {
         let before = self.last_index.get();
         let single = match range.as_single().map(name).filter(|name| !name.is_empty()) {
             Some(name) => self.read_key(&name, mode, hold).await?,
@@ -138,7 +165,7 @@ impl Shared {
             Some(reply) => reply,
             None => self.read_prefix(common_prefix(range), &format!("recurse&{mode}"), hold).await?,
         };
-        self.note_filtered(&reply);
+        self.check_list(range, wanted, &reply).await?;
         let shown = |key: &Key| range.contains(key.as_bytes()) && !is_marker(key.as_bytes());
         let mut entries: Vec<Entry> =
             found::<Item>(&reply)?.into_iter().map(Item::entry).filter(|entry| shown(&entry.key)).collect();
@@ -150,34 +177,35 @@ impl Shared {
         Ok(RangeSnapshot { index: reply.index, revision, entries, empty_list, listed, bytes: reply.body.len() })
     }
 
-    /// Counts the lists that ACLs have filtered, and logs a warning for the first one.
-    fn note_filtered(&self, reply: &Reply) {
-        if reply.filtered && self.filtered_lists.fetch_add(1, Ordering::Relaxed) == 0 {
-            tracing::warn!("Consul hides keys that the token may not read: lists and snapshots may be incomplete");
-        }
-    }
-
     /// Returns how long a watch must pause after reading `bytes` to stay within `watch_rate`.
     pub(crate) fn time_for(&self, bytes: usize) -> Duration {
         Duration::from_secs(bytes as u64).checked_div(self.watch_rate).unwrap_or_default()
     }
 
-    /// Checks whether a list is empty only because the token may not read it. A plain read of the prefix shows that, if
-    /// a URL can contain the prefix.
+    /// Checks whether a list is empty only because the token may not read it. A plain read of the prefix shows that. If
+    /// no URL can contain the prefix, a check in a transaction does.
     ///
     /// # Errors
     /// Returns `PermissionDenied` if the token may not read below the range's prefix.
     pub(crate) async fn check_readable(&self, range: &KeyRange) -> Result<()> {
         let prefix = common_prefix(range);
         let near = if prefix.is_empty() { "_kvdb/deleted" } else { prefix };
-        self.read_key(near, STALE, None).await.map(drop)
+        if self.read_key(near, STALE, None).await?.is_some() {
+            return Ok(());
+        }
+        let check = KvOp { verb: "check-index", key: near.into(), index: Some(1), ..KvOp::default() };
+        let refusals = match self.read_in_txn([check]).await {
+            Err(error) if error == ErrorKind::InvalidArgument || is_forbidden(&error) => return Ok(()),
+            reply => reply?.errors.unwrap_or_default(),
+        };
+        refusals.iter().find_map(|refusal| operation_refused(&refusal.what)).map_or(Ok(()), Err)
     }
 
     /// Returns the names of a range at one index.
     async fn names(&self, range: &KeyRange, mode: &str) -> Result<(Vec<Key>, Revision)> {
         let before = self.last_index.get();
         let reply = self.read_prefix(common_prefix(range), &format!("keys&{mode}"), None).await?;
-        self.note_filtered(&reply);
+        self.check_list(range, std::slice::from_ref(range), &reply).await?;
         let names: Vec<String> = found(&reply)?;
         let shown = |key: &Key| range.contains(key.as_bytes()) && !is_marker(key.as_bytes());
         let mut names: Vec<Key> = names.into_iter().map(key).filter(shown).collect();
@@ -202,8 +230,9 @@ impl Shared {
             let (names, revision) = self.names(range, mode).await?;
             (revision, Vec::new(), names)
         } else {
-            let snapshot = self.snapshot(range, mode, None).await?;
-            if mode != STALE {
+            let wanted = if scan.wanted.is_empty() { std::slice::from_ref(range) } else { &scan.wanted };
+            let snapshot = self.snapshot_for(range, wanted, mode, None).await?;
+            if mode != STALE && scan.wanted.is_empty() {
                 self.queries.sightings.note(range, snapshot.revision, &snapshot.entries);
             }
             (snapshot.revision, snapshot.entries, Vec::new())
@@ -300,6 +329,7 @@ impl Shared {
             return Ok(None);
         }
         self.last_index.saw(index);
+        self.returned.note(index);
         let mut items = items.into_iter();
         let fetched = keys.iter().zip(present).map(|(key, present)| {
             // Results come in the order of the reads. A key that the token may not read has none.

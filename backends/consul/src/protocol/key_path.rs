@@ -24,6 +24,12 @@ pub(crate) fn key(name: String) -> Key {
     }
 }
 
+/// Returns whether a JSON string stands for a name that is not UTF-8. Go writes each invalid byte as the escape `\ufffd`, and a
+/// real U+FFFD literally.
+pub(crate) fn is_mangled(json: &str) -> bool {
+    json.split(r"\\").any(|part| part.contains(r"\ufffd"))
+}
+
 /// Percent-encodes every byte of a key except slashes and RFC 3986's unreserved characters.
 pub(crate) fn encoded(key: &str) -> String {
     const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~').remove(b'/');
@@ -83,9 +89,9 @@ fn accepted(level: u8, text: &str) -> &str {
 }
 
 /// Whether every release of Go considers a character printable: ASCII, and letters that Unicode has had for a long
-/// time.
+/// time. `%` is excluded, because Consul 1.12.0 to 1.12.2 decode a path twice.
 fn is_plain_char(char: char) -> bool {
-    matches!(char, ' '..='~')
+    (matches!(char, ' '..='~') && char != '%')
         || (char.is_alphanumeric()
             && matches!(char, '\u{c0}'..='\u{52f}' | '\u{3041}'..='\u{3096}' | '\u{4e00}'..='\u{9fa5}' | '\u{ac00}'..='\u{d7a3}'))
 }
@@ -134,6 +140,7 @@ mod tests {
             ("x/\u{ad}", "x/"),
             ("😀", ""),
             ("a b", "a b"),
+            ("x/a%2Fb", "x/a"),
         ] {
             assert_eq!(plain_part(text), plain, "{text:?}");
         }

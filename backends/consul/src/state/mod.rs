@@ -2,13 +2,13 @@
 
 pub(crate) mod key_cache;
 pub(crate) mod last_index;
+pub(crate) mod returned;
 pub(crate) mod sessions;
 pub(crate) mod sightings;
 pub(crate) mod ttl_bounds;
 pub(crate) mod waiters;
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use kvdb_core::Result;
@@ -16,6 +16,7 @@ use kvdb_core::backend::Gate;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::client::Client;
+use crate::keys::omitted::Acls;
 use crate::protocol::marker::Depth;
 
 /// A permit for one blocking query at a time. The query's task and its caller both hold a reference.
@@ -33,8 +34,8 @@ pub(crate) struct Shared {
     /// Permits for blocking queries that serve one watch.
     pub(crate) own_queries: Arc<Semaphore>,
     pub(crate) queries: waiters::SharedQueries,
-    /// How many lists lacked keys that the token may not read.
-    pub(crate) filtered_lists: AtomicU64,
+    pub(crate) returned: returned::Returned,
+    pub(crate) acls: Acls,
     pub(crate) wait: Duration,
     /// The most bytes that a watch reads per second; 0 means no limit.
     pub(crate) watch_rate: u32,

@@ -27,22 +27,51 @@ impl OwnSessions {
     }
 }
 
+/// The node that sessions belong to by default. It has no agent, so no restart deregisters it.
+pub(crate) const AGENTLESS: &str = "kvdb";
+
 /// The node that new sessions belong to. They end when it is deregistered.
+///
+/// A handle starts with `Named` if the user has chosen a node, and otherwise with `Agentless`. It changes to `Agent` if it may
+/// not use that node, and to `Server` if the datacenter doesn't know the agent.
+#[derive(Clone, Debug)]
+pub(crate) enum Node {
+    Named(String),
+    Agentless,
+    /// The node of the agent that receives the request.
+    Agent,
+    /// A server of another datacenter.
+    Server(String),
+}
+
+impl Node {
+    pub(crate) fn name(&self) -> Option<&str> {
+        match self {
+            Self::Named(name) | Self::Server(name) => Some(name),
+            Self::Agentless => Some(AGENTLESS),
+            Self::Agent => None,
+        }
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct SessionNode {
-    /// `None` means the node of the agent that receives the request.
-    name: Mutex<Option<String>>,
-    /// Whether another node may be chosen, which is the case if the user set a datacenter but no node.
-    pub(crate) may_change: bool,
+    node: Mutex<Node>,
+    /// Whether the user has set a datacenter, which may not be the agent's.
+    pub(crate) may_be_remote: bool,
 }
 
 impl SessionNode {
     pub(crate) fn new(config: &ConsulConfig) -> Self {
-        let name = config.session_node.clone().filter(|name| !name.is_empty());
-        Self { may_change: name.is_none() && config.datacenter.is_some(), name: Mutex::new(name) }
+        let node = match config.session_node.as_deref() {
+            None => Node::Agentless,
+            Some("") => Node::Agent,
+            Some(name) => Node::Named(name.to_owned()),
+        };
+        Self { node: Mutex::new(node), may_be_remote: config.datacenter.is_some() }
     }
 
-    pub(crate) fn name(&self) -> MutexGuard<'_, Option<String>> {
-        locked(&self.name)
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Node> {
+        locked(&self.node)
     }
 }

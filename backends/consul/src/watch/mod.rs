@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use kvdb_core::backend::{Backoff, Gate, Known};
 use kvdb_core::{Change, Changes, Error, ErrorKind, Feed, Guard, Key, KeyRange, Result, Retry, Revision, WatchSpec};
 use kvdb_net::{Call, Source, backoff, feed, future_revision};
@@ -30,23 +31,26 @@ const REFRESH: Duration = Duration::from_secs(300);
 /// Registers a watch. Reads the current state, and compares each later snapshot with the previous one.
 ///
 /// # Errors
-/// Returns `Compacted` if the range has changed since `spec.after`, because Consul keeps no history. A deletion goes
-/// unnoticed after 15 minutes, once Consul has removed its tombstone. An empty range counts as changed by any write,
-/// because that write may have deleted its parent.
+/// Returns `Compacted` if the range has changed since `spec.after`, because Consul keeps no history. A write to any key
+/// counts as a change if the range is empty, because that write may have deleted its parent. The same applies unless the
+/// handle has returned `spec.after` recently, because Consul may have collected a deletion's tombstone since.
 ///
 /// Returns `FutureRevision` if the store has not reached `spec.after`.
 pub(crate) async fn open(shared: &Arc<Shared>, spec: &WatchSpec) -> Result<Feed> {
     let closed = shared.gate.subscribe();
+    // Ask before the read, which may return the same revision.
+    let is_recent = spec.after.is_some_and(|after| shared.returned.is_recent(after.get(), spec.supplied_at));
     let present = present(shared, &spec.range).await?;
     let mut position = present.revision;
     if let Some(after) = spec.after {
-        let unsure = present.empty_list && present.index <= after.get() || after > position;
+        let may_hide_deletion = present.empty_list || (present.listed && !is_recent);
+        let unsure = may_hide_deletion && present.index <= after.get() || after > position;
         let newest = if unsure { shared.store_index(common_prefix(&spec.range)).await? } else { None };
-        let changed = Revision::new(newest.filter(|_| present.empty_list).unwrap_or(present.index));
+        let changed = Revision::new(newest.filter(|_| may_hide_deletion).unwrap_or(present.index));
         if changed > after {
             return Err(Error::new(
                 ErrorKind::Compacted { oldest: changed },
-                "Consul keeps no history, and the range has changed since; watch from the present state",
+                "Consul keeps no history, and the range may have changed since; watch from the present state",
             ));
         }
         if let Some(newest) = newest.map(Revision::new).filter(|newest| after > *newest) {
@@ -133,15 +137,16 @@ impl Source for Follower {
             let asked = Instant::now();
             let reply = tokio::select! {
                 biased;
-                _ = closed.wait_for(|closed| *closed) => return Err(Gate::closed_error()),
+                () = closed.wait_for(|closed| *closed).map(drop) => return Err(Gate::closed_error()),
                 read = self.inbox.next() => {
                     self.index = 0;
+                    Box::pin(self.check_sighting(&read)).await?;
                     match self.changes_to(read) {
                         Some(changes) => return Ok(changes),
                         None => continue,
                     }
                 }
-                reply = self.ask() => reply,
+                reply = self.ask_and_check() => reply,
                 never = self.report_silence(), if self.seen.is_none() => match never {},
             };
             self.shared.gate.note(Instant::now(), &reply);
@@ -177,6 +182,42 @@ impl Follower {
         tokio::time::sleep_until(began + LATE).await;
         self.shared.gate.note::<()>(began, &Err(silent(Call::Read, LATE)));
         std::future::pending().await
+    }
+
+    /// Like [`Follower::ask`], but fails if a key is missing only because the token may no longer read it.
+    async fn ask_and_check(&self) -> Result<(RangeSnapshot, bool)> {
+        loop {
+            let token = self.shared.client.token();
+            let (snapshot, held) = self.ask().await?;
+            let missing = self.missing_from(&snapshot);
+            Box::pin(self.shared.check_deleted(&missing)).await?;
+            // A new token may see keys that the list with the old one lacks.
+            if missing.is_empty() || self.shared.client.token() == token {
+                return Ok((snapshot, held));
+            }
+        }
+    }
+
+    /// Fails if a sighting lacks a key only because the token may no longer read it.
+    async fn check_sighting(&mut self, sighting: &RangeSnapshot) -> Result<()> {
+        let missing = self.missing_from(sighting);
+        loop {
+            self.shared.gate.check()?;
+            match self.shared.check_deleted(&missing).await {
+                Err(error) if error.retry() == Retry::Safe => self.backoff.pause_until_closed(&mut self.closed).await,
+                checked => return checked,
+            }
+        }
+    }
+
+    /// Returns the known keys that a list lacks. A token's rules don't single out kvdb's own keys, so locks skip the check.
+    fn missing_from(&self, snapshot: &RangeSnapshot) -> Vec<Key> {
+        if self.key().is_some() {
+            return Vec::new();
+        }
+        let is_own = |key: &Key| key.as_bytes().split(|byte| *byte == b'/').any(|segment| segment == b"_kvdb");
+        let is_listed = |key: &Key| snapshot.entries.binary_search_by(|entry| entry.key.cmp(key)).is_ok();
+        self.known.keys().filter(|key| !is_listed(key) && !is_own(key)).cloned().collect()
     }
 
     /// Reads the range when it may have changed. Also returns whether that read was a blocking query.

@@ -112,3 +112,15 @@ async fn the_variables_open_an_agent_with_tokens_and_mutual_tls() {
     written(&*store, vec![], put(&"k".into(), "1")).await;
     assert_eq!(own.http("GET", "/v1/kv/k?raw", b"").unwrap(), (200, b"1".to_vec()));
 }
+
+#[test]
+fn a_secret_that_consul_would_send_over_tls_is_not_sent_in_plain_text() {
+    let address = ("CONSUL_HTTP_ADDR", "https://127.0.0.1:1");
+    for secret in [("CONSUL_HTTP_TOKEN", "t"), ("CONSUL_HTTP_TOKEN_FILE", FILE), ("CONSUL_HTTP_AUTH", "me:t")] {
+        assert!(read(PLAIN, &[], &[address, secret]).unwrap_err().message().contains("consul+https://"));
+        assert!(read(PLAIN, &[], &[address, secret, ("CONSUL_HTTP_SSL", "true")]).is_ok());
+        assert!([HTTP, HTTPS].iter().all(|endpoint| read(endpoint, &[], &[address, secret]).is_ok()));
+    }
+    adds(PLAIN, &[], &[address], &[]);
+    adds(PLAIN, &[("acl_token", "own")], &[address, ("CONSUL_HTTP_TOKEN", "t")], &[]);
+}

@@ -175,7 +175,7 @@ mod deployments {
     async fn a_waiter_starts_after_valid_until_when_a_crashed_agent_is_forced_to_leave() {
         let server = Consul::start(ConsulSetup::default()).unwrap();
         let agent = server.client_agent().unwrap();
-        let (kv, other) = (connect(&agent, "app", "").await, connect(&server, "app", "").await);
+        let (kv, other) = (connect(&agent, "app", "&session_node=").await, connect(&server, "app", "").await);
         let lock = kv.lock("job").await.unwrap();
         let promised = lock.valid_until().unwrap();
         let next = tokio::spawn(async move { other.lock("job").await.map(|_| Instant::now()) });
@@ -187,18 +187,17 @@ mod deployments {
 
     #[tokio::test(flavor = "multi_thread")]
     #[ignore = "needs: consul; run: soak-timing"]
-    async fn a_key_on_a_chosen_node_outlives_the_agent() {
+    async fn a_key_with_a_ttl_outlives_the_agent() {
         let server = Consul::start(ConsulSetup::default()).unwrap();
         let agent = server.client_agent().unwrap();
-        send(&server, "/v1/catalog/register", r#"{"Node": "kvdb", "Address": "127.0.0.1"}"#);
-        for (key, options) in [("chosen", "&session_node=kvdb"), ("local", "")] {
+        for (key, options) in [("default", ""), ("local", "&session_node=")] {
             connect(&agent, "app", options).await.put(key, "v").ttl(LONG).await.unwrap();
         }
         // The agent may end before it replies.
         let _ = agent.http("PUT", "/v1/agent/leave", b"");
         let exists = |key| server.http("GET", &format!("/v1/kv/app/{key}"), b"").unwrap().0 == 200;
         until("the key is gone", async || !exists("local")).await;
-        assert!(exists("chosen"));
+        assert!(exists("default"));
     }
 
     #[tokio::test(flavor = "multi_thread")]

@@ -3,7 +3,7 @@
 
 use super::*;
 use futures_util::future::join_all;
-use kvdb_core::{Handle, Kvdb, KvdbExt, Retry, Secret};
+use kvdb_core::{Handle, KvdbExt, Retry, Secret};
 
 /// A server behind a proxy, and a neighbour that holds the lock `app/theirs` on it.
 pub(super) struct Stock {
@@ -79,8 +79,11 @@ async fn opening_and_locking_log_no_error_in_the_agent() {
             until("the log has the mark", async || log().contains(mark)).await;
             log()
         };
+        let options = token.map_or("timeout=20s".into(), |token| format!("acl_token={token}"));
+        // The cluster's first session finds its node missing.
+        stock.connect(&options).await.lease(SOON).await.unwrap();
         log_after("first-mark").await;
-        let kv = stock.connect(&token.map_or("timeout=20s".into(), |token| format!("acl_token={token}"))).await;
+        let kv = stock.connect(&options).await;
         kv.lock("job").await.unwrap().release().await.unwrap();
         let log = log_after("last-mark").await;
         assert_eq!(log.split_once("first-mark").unwrap().1.matches("[ERROR] agent.http").count(), 1, "{log}");
@@ -229,18 +232,6 @@ async fn watches_share_queries_with_a_narrow_token_and_read_no_other_value() {
 async fn many_watches_work_with_a_token_that_may_not_list() {
     let strict = serde_json::json!({"acl_enable_key_list_policy": true});
     many_watches(&Stock::start(ConsulSetup::default().acl().config(strict))).await;
-}
-
-/// A mock replies as Consul does from 1.11 on.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_snapshot_with_hidden_keys_is_reported() {
-    let hidden = "X-Consul-Results-Filtered-By-ACLs: true\r\n";
-    let address = mock(move |request| Some((if request.contains("/part/") { hidden } else { "" }, "[]")));
-    let kv = kvdb::connect(&format!("consul://{address}")).await.unwrap();
-    for (prefix, reported) in [("whole", false), ("part", true)] {
-        kv.snapshot(&[prefix]).await.unwrap();
-        assert_eq!(kv.info().details.contains(&("filtered_lists", "1".to_owned())), reported);
-    }
 }
 
 /// Starts an agent that replies to a request with these headers and this body, or never. Returns its address.

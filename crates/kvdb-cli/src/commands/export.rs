@@ -2,7 +2,6 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::PathBuf;
 
 use clap::Args;
-use kvdb::backend::details;
 use kvdb::prelude::*;
 use kvdb::{Revision, SnapshotOptions};
 use serde_json::json;
@@ -14,7 +13,7 @@ use crate::files::{Leased, LeasedFlags, Staging, remark_if_ignored, shown, write
 use crate::foreign_data::ForeignData;
 use crate::formats::{self, Format, Writer};
 use crate::key;
-use crate::output::{count_keys, note};
+use crate::output::count_keys;
 use crate::signals::Signals;
 use crate::slashes::Subject;
 use crate::store::{Context, file_of};
@@ -167,11 +166,6 @@ impl Request {
 
     /// Explains the directories that are empty, and fails if all are: a mistyped domain must not replace a backup.
     async fn check_contents(&self, kv: &Handle, snapshot: &Snapshot, context: &Context) -> Result<(), Failure> {
-        if kv.info().details.iter().any(|(name, _)| *name == details::FILTERED_LISTS) {
-            note(
-                "the snapshot may be incomplete: the store hides keys that you may not read; ask for permission to read them",
-            );
-        }
         let foreign = ForeignData::new(context)?;
         let whole_domain = [String::new()];
         let mut has_keys = false;

@@ -39,7 +39,7 @@ fn a_refused_password_with_a_blank_at_one_end_of_its_file_is_explained() {
 /// A mock replies as Consul does from 1.11 on.
 #[test]
 #[ignore = "needs: servers; run: gate"]
-fn snapshot_warns_of_hidden_keys() {
+fn no_command_succeeds_on_a_part_of_the_keys() {
     let mock = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let store = format!("consul://{}/app", mock.local_addr().unwrap());
     std::thread::spawn(move || {
@@ -49,8 +49,13 @@ fn snapshot_warns_of_hidden_keys() {
             let _ = write!(stream, "HTTP/1.1 200 OK\r\n{headers}\r\n\r\n[]");
         }
     });
-    let ran = Kvdb::new().run(&["--store", &store, "snapshot"]);
-    assert!(ran.err.contains("may be incomplete"), "{ran:?}");
+    for line in
+        ["ls", "ls --keys", "snapshot --allow-empty", "diff STORE mem:", "mv --tree a b", "mirror STORE mem: --once"]
+    {
+        let line = format!("--store STORE {line}").replace("STORE", &store);
+        let ran = Kvdb::new().run(&Vec::from_iter(line.split(' ')));
+        assert!(ran.code == 1 && ran.err.contains("may not read all"), "{line}: {ran:?}");
+    }
 }
 
 #[test]

@@ -13,7 +13,7 @@ impl Cluster {
         self.login.iter().find(|(name, _)| *name == "acl_token").map(|(_, token)| token.as_str())
     }
 
-    /// Creates a token that may only write sessions and the keys below `prefix`. Returns its secret.
+    /// Creates a token that may only write sessions, their node and the keys below `prefix`. Returns its secret.
     ///
     /// # Errors
     /// Fails if Consul rejects the request, for example because [`ConsulSetup::acl`](super::ConsulSetup::acl) wasn't
@@ -21,7 +21,8 @@ impl Cluster {
     pub fn token_for_prefix(&self, prefix: &str) -> io::Result<String> {
         let key = serde_json::to_string(prefix).map_err(io::Error::other)?;
         self.token_with(&format!(
-            "key_prefix {key} {{ policy = \"write\" }} session_prefix \"\" {{ policy = \"write\" }}"
+            "key_prefix {key} {{ policy = \"write\" }} session_prefix \"\" {{ policy = \"write\" }} \
+             node \"kvdb\" {{ policy = \"write\" }}"
         ))
     }
 

@@ -8,7 +8,8 @@ use crate::wait::{PROBE, READY};
 use crate::{binary, http, ports};
 use std::io;
 use std::path::Path;
-use std::sync::Mutex;
+use std::process::Command;
+use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
 /// The ports of a server. It also serves plain HTTP if clients use HTTPS, for the calls of this crate.
@@ -58,6 +59,9 @@ impl Plan<'_> {
             format!("-config-file={}", config.display()),
             "-log-level=warn".to_owned(),
         ];
+        if has_grpc_tls_port()? {
+            args.push("-grpc-tls-port=-1".to_owned());
+        }
         if self.setup.in_memory() {
             args.push("-dev".to_owned());
         } else {
@@ -89,6 +93,17 @@ impl Plan<'_> {
             process: Mutex::default(),
         })
     }
+}
+
+/// Returns whether the binary has this flag. Without it, every server of Consul 1.14 or later listens on port 8503.
+fn has_grpc_tls_port() -> io::Result<bool> {
+    static HAS_FLAG: OnceLock<bool> = OnceLock::new();
+    if let Some(has_flag) = HAS_FLAG.get() {
+        return Ok(*has_flag);
+    }
+    let help = Command::new(binary::find("consul", "consul")?).args(["agent", "-help"]).output()?;
+    Ok(*HAS_FLAG
+        .get_or_init(|| String::from_utf8_lossy(&[help.stdout, help.stderr].concat()).contains("-grpc-tls-port")))
 }
 
 /// Sends a plain HTTP request to a server, bypassing its proxy.

@@ -224,7 +224,9 @@ impl Core {
         let mut copied = Copied::default();
         for (index, range) in listed.iter().enumerate() {
             let at = options.at.or((options.consistent && reads_past && index > 0).then_some(copied.revision));
-            let scan = Scan { read: Read { at, ..Read::default() }, page_bytes: COPIED_PAGE, ..Scan::default() };
+            let wanted = if listed.len() == ranges.len() { Vec::new() } else { ranges.to_vec() };
+            let scan =
+                Scan { read: Read { at, ..Read::default() }, page_bytes: COPIED_PAGE, wanted, ..Scan::default() };
             let mut pages = self.raw_pages(range, &scan, self.deadline(options.timeout));
             let mut revision = None;
             while let Some(page) = pages.next().await.transpose()? {

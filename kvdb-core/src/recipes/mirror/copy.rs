@@ -1,5 +1,7 @@
 //! Compares all keys of both stores and writes the differences.
 
+use futures_util::future::join_all;
+
 use super::decision::Refusal;
 use super::leased::is_same;
 use super::names::Names;
@@ -9,9 +11,10 @@ use super::run::{Run, Stop, stop_for_names_error, stop_for_source_error};
 use super::survey::{Expectation, Survey};
 use super::target::Target;
 use super::{MirrorPreview, MirrorReason, MirrorStage};
+use crate::backend::details;
 use crate::recipes::batch::Batch;
 use crate::recipes::sorted::{Side, Sorted, next};
-use crate::{KvPair, Kvdb, Result, Revision, Snapshot};
+use crate::{ErrorKind, Handle, KvPair, Kvdb, KvdbExt as _, Result, Revision, Snapshot};
 
 /// After this many unchanged keys, the position is saved even if there is nothing to copy.
 const SAME: u64 = 5_000;
@@ -93,6 +96,8 @@ impl Run {
         self.pending_comparison = None;
         let mut batch = Batch::default();
         let mut same = 0;
+        let may_hide_keys = from.info().details.iter().any(|(name, _)| *name == details::MAY_HIDE_KEYS);
+        let mut unlisted = Vec::new();
         // If the interrupted copy has not recorded the newest of its keys, the newest of all remains unknown.
         let tracks_newest = after.is_none() || position.newest.is_some();
         let mut newest_revision = position.newest.as_ref().map_or(Revision::ZERO, |newest| newest.revision);
@@ -124,6 +129,9 @@ impl Run {
                 Side::Right(theirs) if theirs.is_leased() && self.leased.skips() => (theirs.key, None),
                 Side::Right(theirs) => {
                     let deletion = target.expect(&theirs.key, theirs.modified_index).then_some(None);
+                    if may_hide_keys && deletion.is_some() {
+                        unlisted.push(theirs.key.clone());
+                    }
                     (theirs.key, deletion)
                 }
             };
@@ -135,6 +143,7 @@ impl Run {
             let full = batch.merge(more, target.room()).err();
             if full.is_some() || same >= SAME || !batch.fits(target.room()) {
                 position.newest = newest.take().as_ref().map(Witness::of_put).or(position.newest);
+                check_readable(&from, &mut unlisted).await.map_err(stop_for_source_error)?;
                 self.write(target, batch, &position).await?;
                 batch = full.unwrap_or_default();
                 same = 0;
@@ -144,6 +153,7 @@ impl Run {
         position.copied = None;
         position.unsurveyed = false;
         position.newest = newest.as_ref().map(Witness::of_put).or(position.newest);
+        check_readable(&from, &mut unlisted).await.map_err(stop_for_source_error)?;
         self.write(target, batch, &position).await?;
         Ok((position, snapshot))
     }
@@ -189,4 +199,21 @@ impl Run {
             None => Names::read(&self.route, &self.route.from, Some(revision), self.leased.skips()).await,
         }
     }
+}
+
+/// Fails if the source hides one of these keys, which its listing lacked. Empties `keys`.
+async fn check_readable(source: &Handle, keys: &mut Vec<String>) -> Result<()> {
+    /// How many keys are read concurrently.
+    const READS: usize = 16;
+    for keys in std::mem::take(keys).chunks(READS) {
+        let reads = Vec::from_iter(keys.iter().map(|key| source.get(key).into_future()));
+        for read in join_all(reads).await {
+            match read {
+                // The source cannot have a key with such a name.
+                Err(error) if matches!(error.kind(), ErrorKind::InvalidArgument | ErrorKind::TooLarge { .. }) => {}
+                read => drop(read?),
+            }
+        }
+    }
+    Ok(())
 }

@@ -81,7 +81,7 @@ impl Restore {
     /// Restores only this directory, which must lie within those of the dump. You can call this several times.
     ///
     /// A dump of version 1 doesn't record its directories, so a restore from it deletes nothing unless you name them. `""`
-    /// names the whole domain. The same goes for a [partial](Dump::is_partial) dump.
+    /// names the whole domain.
     pub fn directory(mut self, directory: impl Into<String>) -> Self {
         self.directories.push(directory.into());
         self

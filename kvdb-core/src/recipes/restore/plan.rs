@@ -24,8 +24,6 @@ pub struct RestorePlan<'a> {
     /// The store's permanent keys within the scope, and the revision at which the first of them was read.
     present: Vec<KvPair>,
     revision: Revision,
-    /// Whether the store had hidden keys from the handle when those keys were read.
-    is_partial: bool,
     /// The puts and then the deletions, each in key order.
     pub(super) changes: Vec<Change<'a>>,
     spared: Vec<String>,
@@ -59,7 +57,6 @@ impl<'a> RestorePlan<'a> {
             scope: Scope::of(restore)?,
             present: Vec::new(),
             revision: Revision::ZERO,
-            is_partial: false,
             changes: Vec::new(),
             spared: Vec::new(),
             left_out: Vec::new(),
@@ -69,7 +66,6 @@ impl<'a> RestorePlan<'a> {
         for directory in plan.scope.directories.clone() {
             plan.compare_directory(&directory).await?;
         }
-        plan.is_partial = restore.kv.info().hides_keys;
         plan.changes.sort_by_key(|change| change.wanted.is_none());
         Ok(plan)
     }
@@ -182,7 +178,7 @@ impl<'a> RestorePlan<'a> {
     }
 
     /// Writes the permanent keys that the store had when the plan was made, as a dump. Restoring that dump undoes this
-    /// restore, except that a [partial](Dump::is_partial) one leaves the created keys. Use a buffered writer.
+    /// restore. Use a buffered writer.
     ///
     /// # Errors
     /// Returns an error if the writer fails.
@@ -191,7 +187,6 @@ impl<'a> RestorePlan<'a> {
             revision: self.revision,
             domain: Some(self.restore.kv.info().domain),
             directories: Some(self.scope.directories.clone()),
-            is_partial: self.is_partial,
             pairs: Vec::new(),
         };
         let mut dump = DumpWriter::begin(to, &header)?;

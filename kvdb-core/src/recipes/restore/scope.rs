@@ -36,7 +36,7 @@ impl Scope {
         let stored =
             |names: &[String]| outermost(names.iter().map(|name| stored_directory(&restore.kv, name)).collect());
         let named = stored(&restore.directories);
-        let is_known_complete = restore.dump.directories.is_some() && !restore.dump.is_partial;
+        let is_known_complete = restore.dump.directories.is_some();
         if !is_known_complete && !named.is_empty() && restore.dump.pairs.is_empty() {
             return Err(Error::invalid("the snapshot has no keys, and is not known to be complete; use another"));
         }

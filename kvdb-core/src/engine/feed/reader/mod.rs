@@ -4,6 +4,7 @@
 //! A watch normally reads the shared feed. It opens its *own feed* to catch up from the history, or to watch a single
 //! key in an in-process store.
 
+mod hidden;
 mod recover;
 mod start;
 

@@ -74,7 +74,7 @@ impl Reader {
             return self.resync(position).await;
         }
         // Such a store delivers only diffs anyway, so diff against the current state (contract 7.6).
-        let (present, revision) = core.present(&self.range, core.deadline(None)).await?;
+        let (present, revision) = self.present_for_diff(core.deadline(None)).await?;
         if revision < self.delivered {
             return self.resync(revision).await;
         }
@@ -124,7 +124,7 @@ impl Reader {
     async fn subscribe_at_present(&mut self) -> Result<(Vec<Entry>, Revision)> {
         let core = Arc::clone(&self.watches.core);
         let (subscription, _) = self.watches.subscribe(&self.range, self.previous, &mut core.deadline(None)).await?;
-        let (present, revision) = core.present(&self.range, core.deadline(None)).await?;
+        let (present, revision) = self.present_for_diff(core.deadline(None)).await?;
         self.subscription = Some(subscription);
         self.own = None;
         Ok((present, revision))
@@ -145,8 +145,8 @@ impl Reader {
 
     /// Restarts a failed listing, and delivers only what differs from the entries already delivered.
     async fn list_again(&mut self, closing: Closing) -> Result<()> {
-        let core = &self.watches.core;
-        let (present, revision) = core.present(&self.range, core.deadline(None)).await?;
+        let core = Arc::clone(&self.watches.core);
+        let (present, revision) = self.present_for_diff(core.deadline(None)).await?;
         self.listing = None;
         self.deliver_differences(&present, revision);
         self.queue.push_back(closing.event(revision));

@@ -5,6 +5,9 @@ use std::sync::Arc;
 
 use futures_util::{StreamExt, stream};
 
+use tokio::time::Instant;
+
+use super::hidden::check_absent;
 use super::{BATCHES_PER_PROGRESS, Closing, Listing, Reader};
 use crate::backend::Known;
 use crate::engine::core::key_inside;
@@ -24,6 +27,7 @@ impl Watches {
         let on_gap = options.on_gap.unwrap_or(if has_history { OnGap::Fail } else { OnGap::Resync });
         let mut deadline = core.deadline(options.timeout);
         let before = core.last_seen();
+        let supplied_at = Instant::now();
         // For an in-process store, feeds are cheap and few watches share a key, so skip the shared feed. With 100,000
         // watches of different keys, each took 4.7 KB with a shared feed and 1.6 KB without.
         let has_own = range.as_single().is_some()
@@ -65,7 +69,9 @@ impl Watches {
                 let is_current = is_new && reader.delivered >= before;
                 reader.start_now(is_current, &mut deadline).await?;
             }
-            WatchStart::After(revision) => missed_deletions = reader.start_after(revision, &mut deadline).await?,
+            WatchStart::After(revision) => {
+                missed_deletions = reader.start_after(revision, supplied_at, &mut deadline).await?
+            }
             WatchStart::Current => reader.list(Closing::Synced, &deadline).await?,
             WatchStart::Snapshot(snapshot) => reader.start_from(&snapshot, &mut deadline).await?,
         }
@@ -99,7 +105,12 @@ impl Reader {
     }
 
     /// Starts after a revision. If its history is gone, returns the deletions since then, provided that they are known.
-    async fn start_after(&mut self, revision: Revision, deadline: &mut Deadline) -> Result<Option<Vec<KvPair>>> {
+    async fn start_after(
+        &mut self,
+        revision: Revision,
+        supplied_at: Instant,
+        deadline: &mut Deadline,
+    ) -> Result<Option<Vec<KvPair>>> {
         // A store without history opens the feed only if nothing has changed since `revision`. If opening succeeds, the
         // state that we read here is therefore still current.
         if self.known.is_some() && !self.has_history {
@@ -108,7 +119,8 @@ impl Reader {
         let position = std::mem::replace(&mut self.delivered, revision);
         // Use a separate feed to replay the history up to the subscription's position. Opening it also validates
         // `revision`.
-        let spec = WatchSpec::new(self.range.clone(), Some(revision), self.previous);
+        let mut spec = WatchSpec::new(self.range.clone(), Some(revision), self.previous);
+        spec.supplied_at = (!self.has_history).then_some(supplied_at);
         let opened = match ResumingFeed::open(&self.watches.core, spec, deadline).await {
             Ok(feed) if self.known.is_some() && self.has_history => {
                 self.note_state_at(revision, deadline).await.map(|()| feed)
@@ -142,6 +154,7 @@ impl Reader {
             return self.list(Closing::Resynced, deadline).await.map(|()| None);
         }
         let (entries, revision) = core.present(&self.range, deadline.renewed()).await?;
+        check_absent(&core, listed.iter().flatten(), &entries).await?;
         // If a single key exists, its last change was not a deletion.
         let listed = listed.or_else(|| (!entries.is_empty()).then(Vec::new));
         let deletions = listed.map(|names| {
@@ -157,11 +170,11 @@ impl Reader {
     async fn start_from(&mut self, snapshot: &Snapshot, deadline: &mut Deadline) -> Result<()> {
         if self.has_history {
             self.in_snapshot = snapshot.later_reads().to_vec();
-            return self.start_after(snapshot.revision(), deadline).await.map(drop);
+            return self.start_after(snapshot.revision(), Instant::now(), deadline).await.map(drop);
         }
         let known = self.known.get_or_insert_with(|| Known::new(self.previous));
         snapshot.entries(&self.range).await?.iter().for_each(|entry| known.put(entry));
-        let (present, revision) = self.watches.core.present(&self.range, deadline.renewed()).await?;
+        let (present, revision) = self.present_for_diff(deadline.renewed()).await?;
         self.deliver_differences(&present, revision);
         if revision > snapshot.revision() {
             self.queue.push_back(Event::Progress(revision));
