@@ -5,7 +5,7 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpListener;
 use std::sync::{Arc, Mutex};
 
-use crate::command::{Kvdb, Ran, finish};
+use crate::command::{Kvdb, finish, until};
 
 #[test]
 fn a_uri_without_its_option_is_neither_shown_nor_used_as_a_name() {
@@ -85,34 +85,43 @@ impl Recorder {
     }
 }
 
-fn run_with_secret(variable: &str, arguments: &[&str]) -> Ran {
-    finish(Kvdb::new().command(arguments).args(["--timeout", "2s"]).env(variable, "hunter2").spawn().unwrap())
+/// Runs a command with a secret in its environment, until it has sent `text` to the server.
+fn run_until_sent(variable: &str, arguments: &[&str], server: &Recorder, text: &str) {
+    let kvdb = Kvdb::new();
+    let mut child = kvdb.command(arguments).args(["--timeout", "60s"]).env(variable, "hunter2").spawn().unwrap();
+    until("the server has got a request", || server.has_got(text).then_some(()));
+    child.kill().unwrap();
+    child.wait().unwrap();
 }
 
 #[test]
+#[ignore = "needs: servers; run: gate"]
 fn the_password_of_one_store_is_not_sent_to_the_other() {
     for command in [&["diff"][..], &["mirror", "--once"]] {
         let other = Recorder::start();
         let own = Recorder::start();
-        // The first store is asked first.
+        // The first store is asked first, and a login would be its first request.
         let stores = [format!("redis://{}", other.address), format!("redis://app@{}", own.address)];
-        let ran = run_with_secret("KVDB_PASSWORD", &[command, &stores.each_ref().map(String::as_str)].concat());
-        assert!(other.has_got("\r\n") && !other.has_got("hunter2"), "{ran:?}");
+        run_until_sent("KVDB_PASSWORD", &[command, &stores.each_ref().map(String::as_str)].concat(), &other, "\r\n");
+        assert!(!other.has_got("hunter2"), "{command:?}");
     }
 }
 
 #[test]
+#[ignore = "needs: servers; run: gate"]
 fn a_secret_goes_to_two_servers_only_if_both_uris_ask_for_it() {
     for (scheme, variable) in [("redis", "KVDB_PASSWORD"), ("redis", "REDISCLI_AUTH"), ("consul", "CONSUL_HTTP_TOKEN")]
     {
         let first = Recorder::start();
         let second = Recorder::start();
         let uri = |server: &Recorder, query: &str| format!("{scheme}://{}{query}", server.address);
-        let ran = run_with_secret(variable, &["diff", &uri(&first, ""), &uri(&second, "")]);
+        let kvdb = Kvdb::new();
+        let ran = finish(
+            kvdb.command(&["diff", &uri(&first, ""), &uri(&second, "")]).env(variable, "hunter2").spawn().unwrap(),
+        );
         assert!(ran.code == 2 && ran.err.contains("read_env=true") && !first.has_got("hunter2"), "{ran:?}");
-        let ran = run_with_secret(variable, &["diff", &uri(&first, "?read_env=true"), &uri(&second, "?read_env=true")]);
-        assert!(first.has_got("hunter2"), "{ran:?}");
-        let ran = run_with_secret(variable, &["diff", &uri(&second, "?domain=a"), &uri(&second, "?domain=b")]);
-        assert!(second.has_got("hunter2"), "{ran:?}");
+        run_until_sent(variable, &["diff", &uri(&second, "?domain=a"), &uri(&second, "?domain=b")], &second, "hunter2");
+        let asking = "?read_env=true";
+        run_until_sent(variable, &["diff", &uri(&first, asking), &uri(&second, asking)], &first, "hunter2");
     }
 }
