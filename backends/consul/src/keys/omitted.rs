@@ -70,11 +70,9 @@ impl Shared {
         for prefix in prefixes {
             // A transaction takes many prefixes, but returns their values too, so it gets only those that seldom have keys.
             let is_usual = prefix.ends_with(|last: char| last.is_alphanumeric() || last == '/');
-            let listed =
-                if is_usual { self.read_key(prefix, "keys&separator=/&consistent", None).await? } else { None };
-            match listed {
-                Some(reply) if reply.filtered => return Ok(true),
-                Some(_) => {}
+            match if is_usual { self.is_list_filtered(prefix).await? } else { None } {
+                Some(true) => return Ok(true),
+                Some(false) => {}
                 None => others.push(prefix),
             }
         }
@@ -82,17 +80,38 @@ impl Shared {
             let trees =
                 prefixes.iter().map(|prefix| KvOp { verb: "get-tree", key: (*prefix).into(), ..KvOp::default() });
             let trees = Vec::from_iter(trees);
-            let reply = self.read_in_txn(trees).await?;
-            if reply.is_filtered || reply.errors.is_some_and(|errors| !errors.is_empty()) {
+            let is_filtered = match self.read_in_txn(trees, "consistent").await {
+                // A gateway may allow only plain reads, and an agent may reject some of the prefixes.
+                Err(error) if is_forbidden(&error) || error == ErrorKind::InvalidArgument => {
+                    let mut is_filtered = false;
+                    for prefix in prefixes {
+                        is_filtered = is_filtered || self.is_list_filtered(prefix).await?.unwrap_or(true);
+                    }
+                    is_filtered
+                }
+                reply => {
+                    reply.map(|reply| reply.is_filtered || reply.errors.is_some_and(|errors| !errors.is_empty()))?
+                }
+            };
+            if is_filtered {
                 return Ok(true);
             }
         }
         Ok(false)
     }
 
+    /// Returns `None` if no URL can contain the prefix.
+    async fn is_list_filtered(&self, prefix: &str) -> Result<Option<bool>> {
+        Ok(self.read_key(prefix, "keys&separator=/&consistent", None).await?.map(|reply| reply.filtered))
+    }
+
     /// Sends a transaction that only reads.
-    pub(crate) async fn read_in_txn<'a>(&'a self, ops: impl IntoIterator<Item = KvOp<'a>>) -> Result<TxnReply> {
-        let request = Request::put("/v1/txn?consistent", txn_body(ops, &self.client.scope)?).repeatable();
+    pub(crate) async fn read_in_txn<'a>(
+        &'a self,
+        ops: impl IntoIterator<Item = KvOp<'a>>,
+        mode: &str,
+    ) -> Result<TxnReply> {
+        let request = Request::put(format!("/v1/txn?{mode}"), txn_body(ops, &self.client.scope)?).repeatable();
         let reply = self.client.send(&request).await?;
         let results: TxnReply = reply.json()?;
         Ok(TxnReply { is_filtered: results.is_filtered || reply.filtered, ..results })
@@ -109,7 +128,7 @@ impl Shared {
         }
         for keys in keys.chunks(self.client.sizes.max_txn_ops) {
             let gets = Vec::from_iter(keys.iter().map(|key| KvOp { verb: "get", key: name(key), ..KvOp::default() }));
-            let refusals = match self.read_in_txn(gets).await {
+            let refusals = match self.read_in_txn(gets, "consistent").await {
                 // A gateway may allow only plain reads.
                 Err(error) if is_forbidden(&error) => Vec::new(),
                 reply => reply?.errors.unwrap_or_default(),

@@ -67,7 +67,7 @@ impl Shared {
             let reply = match self.read_path(part, query, hold).await {
                 // With `enable_key_list_policy`, the token may list only its own prefix. Most agents accept a `%` in it.
                 Err(error) if error == ErrorKind::PermissionDenied && longer.len() > part.len() => {
-                    Box::pin(self.read_path(longer, query, hold)).await?
+                    Some(Box::pin(self.read_path(longer, query, hold)).await?.ok_or(error)?)
                 }
                 reply => reply?,
             };
@@ -194,7 +194,7 @@ impl Shared {
             return Ok(());
         }
         let check = KvOp { verb: "check-index", key: near.into(), index: Some(1), ..KvOp::default() };
-        let refusals = match self.read_in_txn([check]).await {
+        let refusals = match self.read_in_txn([check], STALE).await {
             Err(error) if error == ErrorKind::InvalidArgument || is_forbidden(&error) => return Ok(()),
             reply => reply?.errors.unwrap_or_default(),
         };

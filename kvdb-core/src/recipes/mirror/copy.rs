@@ -1,7 +1,5 @@
 //! Compares all keys of both stores and writes the differences.
 
-use futures_util::future::join_all;
-
 use super::decision::Refusal;
 use super::leased::is_same;
 use super::names::Names;
@@ -14,7 +12,7 @@ use super::{MirrorPreview, MirrorReason, MirrorStage};
 use crate::backend::details;
 use crate::recipes::batch::Batch;
 use crate::recipes::sorted::{Side, Sorted, next};
-use crate::{ErrorKind, Handle, KvPair, Kvdb, KvdbExt as _, Result, Revision, Snapshot};
+use crate::{Error, ErrorKind, Handle, KvPair, Kvdb, KvdbExt as _, Result, Revision, Snapshot};
 
 /// After this many unchanged keys, the position is saved even if there is nothing to copy.
 const SAME: u64 = 5_000;
@@ -203,16 +201,20 @@ impl Run {
 
 /// Fails if the source hides one of these keys, which its listing lacked. Empties `keys`.
 async fn check_readable(source: &Handle, keys: &mut Vec<String>) -> Result<()> {
-    /// How many keys are read concurrently.
-    const READS: usize = 16;
-    for keys in std::mem::take(keys).chunks(READS) {
-        let reads = Vec::from_iter(keys.iter().map(|key| source.get(key).into_future()));
-        for read in join_all(reads).await {
-            match read {
-                // The source cannot have a key with such a name.
-                Err(error) if matches!(error.kind(), ErrorKind::InvalidArgument | ErrorKind::TooLarge { .. }) => {}
-                read => drop(read?),
-            }
+    // The source cannot have a key with an invalid name.
+    let is_invalid = |error: &Error| matches!(error.kind(), ErrorKind::InvalidArgument | ErrorKind::TooLarge { .. });
+    let keys = std::mem::take(keys);
+    if keys.is_empty() {
+        return Ok(());
+    }
+    match source.get_many(&keys).await {
+        Err(error) if is_invalid(&error) => {}
+        read => return read.map(drop),
+    }
+    for key in &keys {
+        match source.get(key).await {
+            Err(error) if is_invalid(&error) => {}
+            read => drop(read?),
         }
     }
     Ok(())

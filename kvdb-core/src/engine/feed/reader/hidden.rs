@@ -10,8 +10,8 @@ use crate::engine::Core;
 use crate::engine::deadline::Deadline;
 use crate::{Entry, Key, Result, Revision};
 
-/// How many keys are read concurrently.
-const READS: usize = 16;
+/// How many keys are read together.
+const READS: usize = 32;
 
 impl Reader {
     /// Returns the present state, in order to compare it with the known keys.
@@ -33,10 +33,13 @@ pub(super) async fn check_absent(core: &Core, known: impl Iterator<Item = &Key>,
     let mut missing = Vec::new();
     for key in known {
         if present.binary_search_by(|entry| entry.key.cmp(key)).is_err() {
-            missing.push(key);
+            missing.push(key.clone());
         }
     }
     for keys in missing.chunks(READS) {
+        if core.deadline(None).read(|| core.backend.get_together(keys)).await?.is_some() {
+            continue;
+        }
         let mut reads = Vec::new();
         for key in keys {
             reads.push(async move { core.fetch(key, &mut core.deadline(None)).await });
