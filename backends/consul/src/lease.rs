@@ -72,12 +72,14 @@ impl Shared {
         let mut node = self.node.lock().clone();
         if matches!(node, Node::Agentless) {
             match self.create_agentless(ttl, lock_delay).await {
-                Err(error) if is_forbidden(&error) => node = Node::Agent,
+                Err(error) if is_forbidden(&error) || has_text(&error, NO_NODE) => node = Node::Agent,
                 made => return made,
             }
         }
         let made = match self.create_on(node.name(), ttl, lock_delay).await {
-            Err(error) if self.node.may_be_remote && !matches!(node, Node::Named(_)) && has_text(&error, NO_NODE) => {
+            Err(error)
+                if self.node.datacenter.is_some() && !matches!(node, Node::Named(_)) && has_text(&error, NO_NODE) =>
+            {
                 node = Node::Server(self.healthy_server().await?.ok_or(error)?);
                 self.create_on(node.name(), ttl, lock_delay).await?
             }
@@ -95,8 +97,14 @@ impl Shared {
     async fn create_agentless(&self, ttl: Duration, lock_delay: Duration) -> Result<Created> {
         match self.create_on(Some(AGENTLESS), ttl, lock_delay).await {
             Err(error) if has_text(&error, NO_NODE) => {
-                // The catalog requires an address, but nothing connects to it.
-                let node = json!({ "Node": AGENTLESS, "Address": "127.0.0.1", "SkipNodeUpdate": true });
+                // The catalog requires an address, but nothing connects to it. This endpoint ignores the datacenter in
+                // the URL (measured on 1.8.7).
+                let node = json!({
+                    "Datacenter": self.node.datacenter.as_deref().unwrap_or_default(),
+                    "Node": AGENTLESS,
+                    "Address": "127.0.0.1",
+                    "SkipNodeUpdate": true,
+                });
                 self.client.send(&Request::put(REGISTER, node.to_string()).repeatable()).await?;
                 self.create_on(Some(AGENTLESS), ttl, lock_delay).await
             }

@@ -57,8 +57,8 @@ impl Node {
 #[derive(Debug)]
 pub(crate) struct SessionNode {
     node: Mutex<Node>,
-    /// Whether the user has set a datacenter, which may not be the agent's.
-    pub(crate) may_be_remote: bool,
+    /// The datacenter that the user has set, which may not be the agent's.
+    pub(crate) datacenter: Option<String>,
 }
 
 impl SessionNode {
@@ -68,7 +68,7 @@ impl SessionNode {
             Some("") => Node::Agent,
             Some(name) => Node::Named(name.to_owned()),
         };
-        Self { node: Mutex::new(node), may_be_remote: config.datacenter.is_some() }
+        Self { node: Mutex::new(node), datacenter: config.datacenter.clone() }
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, Node> {

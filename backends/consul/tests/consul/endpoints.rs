@@ -11,7 +11,7 @@ async fn an_agent_that_is_gone_or_silent_is_left_for_the_next() {
     let store = open_at(&[first, second], &ConsulConfig::default()).await;
     let key = Key::from(format!("{}k", prefix()));
     drop(written(&store, vec![], put(&key, "1")).await);
-    assert!(two.connections() == 0 || began.elapsed() >= LATE, "one agent is kept as long as it replies");
+    assert!(two.requests("PUT", "/v1/") == 0 || began.elapsed() >= LATE, "one agent is kept as long as it replies");
     one.cut().unwrap();
     // This begins with a read, because a write on a connection that is being reset can be ambiguous.
     assert_eq!(get(&store, &key).await.unwrap().value, "1");

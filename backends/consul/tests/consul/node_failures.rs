@@ -207,6 +207,9 @@ mod deployments {
         let (remote, local) = (connect(&first, "app", "&datacenter=dc2").await, connect(&second, "app", "").await);
         remote.put("k", "v").ttl(LONG).await.unwrap();
         assert!(local.get("k").await.unwrap().unwrap().lease.is_some());
+        let has_node =
+            |consul: &Consul| consul.http("GET", "/v1/catalog/node/kvdb", b"").unwrap().1.trim_ascii() != b"null";
+        assert!(has_node(&second) && !has_node(&first));
         let lock = remote.lock("job").ttl(SHORT).await.unwrap();
         local.lock("job").wait(SHORT).await.unwrap_err();
         assert!(lock.is_held());

@@ -66,9 +66,12 @@ async fn one_name_uses_one_address_and_leaves_it_if_it_is_dead_or_silent() {
     let began = Instant::now();
     let (store, key) = (name.open().await, Key::from(prefix() + "k"));
     assert!(store.limits().ttl_known);
-    assert_eq!(store.details(), [("endpoints", format!("http://{}", name.endpoint()))]);
+    assert!(store.details().contains(&("endpoints", format!("http://{}", name.endpoint()))));
     written(&store, vec![], put(&key, "1")).await;
-    assert!(proxies[2].connections() == 0 || began.elapsed() >= LATE, "one address is kept as long as it replies");
+    assert!(
+        proxies[2].requests("PUT", "/v1/") == 0 || began.elapsed() >= LATE,
+        "one address is kept as long as it replies"
+    );
     proxies[1].stall();
     assert_eq!(timeout(SOON, get(&store, &key)).await.unwrap().unwrap().value, "1");
     timeout(SOON, written(&store, vec![], put(&key, "2"))).await.unwrap();

@@ -62,9 +62,9 @@ async fn a_dead_endpoint_costs_an_attempt_and_not_each_call() {
             late += u64::from(sent.elapsed() >= Duration::from_millis(500));
         }
         let tried = attempts.load(Ordering::SeqCst) - before;
-        // A late call starts a search, which tries each of two endpoints twice.
-        assert!(tried <= 1 + 2 * late, "{tried} attempts for {CALLS} calls, of which {late} were late");
-        dead_first += tried;
+        // A late call starts a search, which tries each of two endpoints twice. The check for one cluster tries each once.
+        assert!(tried <= 2 + 2 * late, "{tried} attempts for {CALLS} calls, of which {late} were late");
+        dead_first += tried.saturating_sub(1);
     }
 }
 
