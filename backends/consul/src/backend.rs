@@ -1,3 +1,4 @@
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -174,9 +175,13 @@ impl Backend for ConsulBackend {
     }
 
     async fn commit(&self, batch: &Batch) -> Result<Outcome> {
+        self.commit_with_flags(batch, &BTreeMap::new()).await
+    }
+
+    async fn commit_with_flags(&self, batch: &Batch, flags: &BTreeMap<Key, u64>) -> Result<Outcome> {
         let shared = self.open_shared()?;
         check_batch(batch, &self.limits())?;
-        let outcome = shared.commit(batch).await?;
+        let outcome = shared.commit(batch, flags).await?;
         if let Outcome::Committed { revision, .. } = &outcome {
             shared.returned.note(revision.get());
         }
@@ -242,13 +247,14 @@ impl Backend for ConsulBackend {
         let Some(entry) = item.filter(Item::is_abandoned_lock).map(Item::entry) else { return Ok(false) };
         let guards = vec![Guard::Unchanged(key.clone(), entry.modified)];
         let batch = Batch { guards, ops: vec![Op::Delete { key: key.clone(), previous: false }] };
-        Ok(matches!(shared.commit(&batch).await?, Outcome::Committed { .. }))
+        Ok(matches!(shared.commit(&batch, &BTreeMap::new()).await?, Outcome::Committed { .. }))
     }
 
     fn details(&self) -> Vec<(&'static str, String)> {
         let mut details = vec![(details::ENDPOINTS, self.0.client.endpoints().join(","))];
         details.extend(self.0.client.keyspace().map(|keyspace| (details::KEYSPACE, keyspace)));
         details.push((details::MAY_HIDE_KEYS, true.to_string()));
+        details.push((details::KEY_FLAGS, true.to_string()));
         details
     }
 

@@ -225,6 +225,7 @@ impl Backend for RedisBackend {
             ("db", config.db.to_string()),
             ("prefix", config.prefix.clone()),
             ("recovery_delay", format!("{:?}", config.recovery_delay)),
+            (details::EPOCH, self.client.epoch()),
             (details::KEYSPACE, format!("master_name={master_name} db={} prefix={}", config.db, config.prefix)),
         ];
         details.extend(self.client.created().map(|created| (details::CREATED_REVISION, created.to_string())));

@@ -84,6 +84,11 @@ impl Client {
         Recovery::new(self.settings.config.recovery_delay, locked(&self.current).epochs)
     }
 
+    /// Returns the name of the latest connection's epoch.
+    pub(crate) fn epoch(&self) -> String {
+        locked(&self.current).epoch.clone()
+    }
+
     /// Returns the store's creation revision as seen by the latest connection, if it is known.
     pub(crate) fn created(&self) -> Option<u64> {
         Some(locked(&self.current).created).filter(|created| *created > 0)

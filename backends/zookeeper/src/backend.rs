@@ -307,11 +307,13 @@ impl Backend for ZooKeeperBackend {
             Layout::Native => "layout=native",
             Layout::Plain => "layout=plain",
         };
-        vec![
+        let mut details = vec![
             (details::ENDPOINTS, self.shared.endpoints().join(",")),
             (details::KEYSPACE, keyspace.to_owned()),
             (details::PORTWORX_LOCKS_BLOCK_KEYS, true.to_string()),
-        ]
+        ];
+        details.extend((self.shared.layout() == Layout::Plain).then(|| (details::KEYS_FORM_TREE, true.to_string())));
+        details
     }
 
     async fn close(&self) -> Result<()> {

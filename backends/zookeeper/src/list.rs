@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kvdb_core::backend::Annotation;
 use kvdb_core::{Consistency, Entry, Fetched, Key, KeyRange, Page, Result, Revision, Scan};
 use kvdb_net::{common_prefix, pages};
 
@@ -25,6 +26,9 @@ const ROUNDS: usize = 4;
 /// A range with more nodes than this is read in parts. An atomic read would first need a request for the size of each.
 const LARGE: usize = 512;
 
+/// Keys with their values, by path.
+type Nodes = BTreeMap<String, (Key, Bytes, Stat)>;
+
 /// The nodes discovered so far in a range.
 pub(crate) struct Known {
     layout: Layout,
@@ -38,7 +42,7 @@ pub(crate) struct Known {
 #[derive(Default)]
 pub(crate) struct Reading {
     /// The nodes by path. If values were not requested, this has only the keys that are also directories.
-    pub(crate) nodes: BTreeMap<String, (Key, Bytes, Stat)>,
+    pub(crate) nodes: Nodes,
     value_nodes: BTreeSet<String>,
     /// How many children each existing directory has.
     pub(crate) directories: BTreeMap<String, Children>,
@@ -277,10 +281,8 @@ impl Shared {
                 self.sessions.note(reading.newest);
                 let newest = shown.max(reading.newest);
                 let paths = known.directories.iter().chain(known.value_nodes.keys());
-                let kept = self.kept_parents(scan, paths);
-                reading.nodes.retain(|path, (_, value, stat)| {
-                    self.layout().lists(value, stat) || kept.as_ref().is_some_and(|kept| !kept.contains(path))
-                });
+                let hidden = self.hidden_parents(scan, paths, &reading.nodes);
+                reading.nodes.retain(|path, node| self.shows(scan, hidden.as_ref(), path, node));
                 if values {
                     return Ok(split(newest, self.entries(reading.nodes)));
                 }
@@ -295,25 +297,48 @@ impl Shared {
             explore(&client, range, &mut known).await?;
         }
         let (nodes, last) = watch::whole(self, range).await?;
-        let kept = self.kept_parents(scan, nodes.keys());
-        let there = nodes.into_iter().filter_map(|(path, node)| Some((path, node?)));
-        let entries = self.entries(there.filter(|(path, (_, value, stat))| {
-            self.layout().lists(value, stat) || kept.as_ref().is_some_and(|kept| !kept.contains(path))
-        }));
-        Ok(split(shown.max(last), entries))
+        let paths: Vec<String> = nodes.keys().filter(|_| self.layout() == Layout::Plain).cloned().collect();
+        let mut nodes: Nodes = nodes.into_iter().filter_map(|(path, node)| Some((path, node?))).collect();
+        let hidden = self.hidden_parents(scan, paths.iter(), &nodes);
+        nodes.retain(|path, node| self.shows(scan, hidden.as_ref(), path, node));
+        Ok(split(shown.max(last), self.entries(nodes)))
     }
 
-    /// Returns the parent nodes to hide because they contain kvdb's internal nodes, or `None` if the scan omits all
-    /// parents.
-    fn kept_parents<'a>(&self, scan: &Scan, paths: impl Iterator<Item = &'a String>) -> Option<BTreeSet<String>> {
-        let mut kept = BTreeSet::new();
-        for path in paths.filter(|path| scan.parents && !self.layout().is_plain(path)) {
+    /// Returns the empty parent nodes that the scan omits, or `None` if it omits all of them.
+    ///
+    /// A scan for parents omits those that contain kvdb's internal nodes. A backup also omits those that a permanent child
+    /// implies, so that other stores get no empty key for each directory.
+    fn hidden_parents<'a>(
+        &self,
+        scan: &Scan,
+        paths: impl Iterator<Item = &'a String>,
+        nodes: &Nodes,
+    ) -> Option<BTreeSet<String>> {
+        if self.layout() == Layout::Native || (!scan.parents && scan.annotations.is_none()) {
+            return None;
+        }
+        let is_implying =
+            |path: &String| !scan.parents && nodes.get(path).is_some_and(|(.., stat)| stat.ephemeral_owner == 0);
+        let mut hidden = BTreeSet::new();
+        for path in paths.filter(|path| !self.layout().is_plain(path) || is_implying(path)) {
             let mut above = path::parent(path);
-            while above != "/" && kept.insert(above.to_owned()) {
+            while above != "/" && hidden.insert(above.to_owned()) {
                 above = path::parent(above);
             }
         }
-        scan.parents.then_some(kept)
+        Some(hidden)
+    }
+
+    /// Returns whether the scan includes a node, and annotates the node if an ordinary list would not.
+    fn shows(&self, scan: &Scan, hidden: Option<&BTreeSet<String>>, path: &str, node: &(Key, Bytes, Stat)) -> bool {
+        let (key, value, stat) = node;
+        if self.layout().lists(value, stat) {
+            return true;
+        }
+        if let Some(annotations) = &scan.annotations {
+            annotations.add(key.clone(), Annotation::Unlisted);
+        }
+        hidden.is_some_and(|hidden| !hidden.contains(path))
     }
 
     /// Returns the entries of these nodes in key order.

@@ -1,5 +1,6 @@
 //! Support for backends that wrap another backend.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
@@ -20,7 +21,7 @@ macro_rules! decorator {
         /// Override async methods with a plain `async fn`, without `#[async_trait]`.
         ///
         /// To intercept every read, also override `get_together`, `native_txn` and `at_once`. Likewise, writes can go
-        /// through `native_txn` and `at_once`, and lease grants through `grant_with_delay`.
+        /// through `native_txn`, `commit_with_flags` and `at_once`, and lease grants through `grant_with_delay`.
         pub trait Decorator: fmt::Debug + Send + Sync + 'static {
             /// Returns the backend that calls are forwarded to.
             fn inner(&self) -> &dyn Backend;
@@ -74,6 +75,7 @@ decorator! {
     }
     async fn get(key: &Key, read: &Read) -> Result<Fetched>;
     async fn commit(batch: &Batch) -> Result<Outcome>;
+    async fn commit_with_flags(batch: &Batch, flags: &BTreeMap<Key, u64>) -> Result<Outcome>;
     async fn watch(spec: &WatchSpec) -> Result<Feed>;
     async fn grant(ttl: Duration) -> Result<(LeaseId, Duration)>;
     async fn keep_alive(lease: &LeaseId) -> Result<Duration>;

@@ -7,6 +7,12 @@ pub const ADVICE: &str = "advice";
 pub const CREATED_REVISION: &str = "created_revision";
 /// The servers, separated by commas. They identify a mirror's source if it has no [`STORE`].
 pub const ENDPOINTS: &str = "endpoints";
+/// Changes whenever the store may have lost writes.
+pub const EPOCH: &str = "epoch";
+/// Present if each key has flags, which [`Backend::commit_with_flags`](super::Backend::commit_with_flags) can set.
+pub const KEY_FLAGS: &str = "key_flags";
+/// Present if the keys form a tree: a key exists for as long as there are keys below it.
+pub const KEYS_FORM_TREE: &str = "keys_form_tree";
 /// The options that select a keyspace on the server, such as a database. A mirror records them in its position.
 pub const KEYSPACE: &str = "keyspace";
 /// Present if a listing can silently omit keys that the user may not read. A watch or a mirror then reads a key

@@ -14,13 +14,15 @@ mod paced;
 mod recovery;
 pub mod registry;
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
 pub use crate::types::{
-    AdminReply, AdminRequest, Batch, Change, Changes, Comparison, Consistency, Entry, Feed, Fetched, Guard, Key,
-    KeyRange, LeaseChange, LeaseId, LeaseInfo, Limits, MemberInfo, NativeCompare, NativeOp, NativeReply, NativeResult,
-    NativeSubject, NativeTxn, Op, OpResult, Outcome, Page, PermissionType, Read, Revision, Scan, UserGrant, WatchSpec,
+    AdminReply, AdminRequest, Annotation, Annotations, Batch, Change, Changes, Comparison, Consistency, Entry, Feed,
+    Fetched, Guard, Key, KeyRange, LeaseChange, LeaseId, LeaseInfo, Limits, MemberInfo, NativeCompare, NativeOp,
+    NativeReply, NativeResult, NativeSubject, NativeTxn, Op, OpResult, Outcome, Page, PermissionType, Read, Revision,
+    Scan, UserGrant, WatchSpec,
 };
 pub use crate::{Capabilities, Error, ErrorKind, Options, Result, Retry, Secret};
 pub use async_trait::async_trait;
@@ -148,6 +150,13 @@ pub trait Backend: fmt::Debug + Send + Sync + 'static {
     /// The default implementation returns `Unsupported`.
     async fn native_txn(&self, _txn: &NativeTxn) -> Result<NativeReply> {
         Err(Error::unsupported(Capabilities::NATIVE_TXN))
+    }
+
+    /// Like [`Backend::commit`], but writes the keys in `flags` with these flags, which a list has reported as
+    /// [`Annotation::Flags`]. The engine calls this only if the store reports the detail [`details::KEY_FLAGS`] and lacks
+    /// the `NATIVE_TXN` capability.
+    async fn commit_with_flags(&self, batch: &Batch, _flags: &BTreeMap<Key, u64>) -> Result<Outcome> {
+        self.commit(batch).await
     }
 
     /// Reads several distinct keys at the same revision, and returns the results in the order of `keys`.

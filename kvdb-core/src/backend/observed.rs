@@ -1,3 +1,4 @@
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -52,6 +53,10 @@ impl Decorator for Observed {
 
     async fn commit(&self, batch: &Batch) -> Result<Outcome> {
         self.outages.call(self.inner.commit(batch)).await
+    }
+
+    async fn commit_with_flags(&self, batch: &Batch, flags: &BTreeMap<Key, u64>) -> Result<Outcome> {
+        self.outages.call(self.inner.commit_with_flags(batch, flags)).await
     }
 
     async fn watch(&self, spec: &WatchSpec) -> Result<Feed> {

@@ -20,7 +20,7 @@ use crate::{
 /// The value of `format` in each dump.
 const FORMAT: &str = "kvdb-dump";
 /// The format version that kvdb writes, which is also the newest one it can read.
-const VERSION: u32 = 2;
+const VERSION: u32 = 3;
 
 /// The first fields, which are the same in every version of the format.
 #[derive(Deserialize)]
@@ -50,6 +50,9 @@ struct Pair {
     /// When the key expires, in milliseconds since 1970.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     expires_at: Option<u64>,
+    /// The flags with which another program has written the key to Consul.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    flags: Option<u64>,
 }
 
 /// A dump in kvdb's own format, as [`KvdbExt::serialize`](crate::KvdbExt::serialize) and `kvdb snapshot` write it. Pass it
@@ -64,8 +67,13 @@ pub struct Dump {
     /// The directories that the dump was taken of. Each ends with a slash, except for `""`, which is the whole
     /// domain. A dump of version 1 does not record them.
     pub directories: Option<Vec<String>>,
+    /// If this is set, the dump describes only these keys, and those that `pairs` lacks were absent. A restore's safety
+    /// copy has it.
+    pub keys: Option<Vec<String>>,
     /// The keys and their values.
     pub pairs: Vec<KvPair>,
+    /// The version of the format that was parsed.
+    pub(crate) version: u32,
 }
 
 impl Dump {
@@ -79,6 +87,11 @@ impl Dump {
             return Err(invalid_dump("this is not a snapshot of kvdb"));
         }
         parse(json)
+    }
+
+    /// Returns whether the dump has the keys that only a list for a backup returns.
+    pub(crate) const fn has_unlisted_keys(&self) -> bool {
+        self.version >= 3
     }
 }
 
@@ -104,6 +117,9 @@ struct PortworxPair {
     /// The key's lease, if the array came from Consul's HTTP API.
     #[serde(default, skip_serializing)]
     session: Option<String>,
+    /// The key's flags, if the array came from Consul's HTTP API.
+    #[serde(default, skip_serializing)]
+    flags: Option<u64>,
     /// Unknown fields are accepted, because Consul's HTTP API returns a similar array with additional fields. `flatten`
     /// also keeps serde from reading an array such as `["env", "prod"]` as a pair.
     #[serde(flatten, skip_serializing)]
@@ -121,7 +137,8 @@ fn from_base64_or_null<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Byte
 
 /// Returns the whole domain as JSON. The dump reflects a single revision if the store has `ATOMIC_LIST`.
 pub(crate) async fn serialize<K: Kvdb + ?Sized>(kv: &K) -> Result<Vec<u8>> {
-    let mut listing = kv.list_opts(Target::Tree(""), ListOptions::default()).await?.collect().await?;
+    let options = ListOptions { for_backup: true, ..ListOptions::default() };
+    let mut listing = kv.list_opts(Target::Tree(""), options).await?.collect().await?;
     read_expiries(kv, &mut listing.pairs).await?;
     let write = || {
         let mut dump = DumpWriter::of(kv, Vec::new(), listing.revision)?;
@@ -162,13 +179,13 @@ impl<W: Write> DumpWriter<W> {
     }
 
     /// Starts a dump of all keys in `source`, which is a handle or a snapshot. The header also records its domain and its
-    /// directories, so a restore deletes every key there that you don't write.
+    /// directories, so a restore deletes every key there that you don't write. List the keys with [`ListOptions::for_backup`].
     ///
     /// # Errors
     /// Returns an error if the underlying writer fails.
     pub fn of<K: Kvdb + ?Sized>(source: &K, to: W, revision: Revision) -> io::Result<Self> {
         let Info { domain, directories, .. } = source.info();
-        Self::begin(to, &Dump { revision, domain: Some(domain), directories, pairs: Vec::new() })
+        Self::begin(to, &Dump { revision, domain: Some(domain), directories, ..Dump::default() })
     }
 
     /// Writes everything of `header` but its pairs.
@@ -179,6 +196,10 @@ impl<W: Write> DumpWriter<W> {
         }
         if let Some(directories) = &header.directories {
             write!(to, r#","directories":{}"#, serde_json::to_string(directories)?)?;
+        }
+        if let Some(keys) = &header.keys {
+            to.write_all(br#","keys":"#)?;
+            serde_json::to_writer(&mut to, keys)?;
         }
         to.write_all(br#","pairs":["#)?;
         Ok(Self { to, is_empty: true })
@@ -202,6 +223,7 @@ impl<W: Write> DumpWriter<W> {
             ttl: pair.ttl.map(milliseconds),
             lease: pair.lease.map(|lease| lease.to_string()),
             expires_at: pair.expires_at.map(|time| milliseconds(time.duration_since(UNIX_EPOCH).unwrap_or_default())),
+            flags: pair.flags,
         };
         Ok(serde_json::to_writer(&mut self.to, &pair)?)
     }
@@ -233,6 +255,7 @@ pub(crate) fn serialize_for_go(pairs: Vec<KvPair>) -> Result<Vec<u8>> {
         created_index: pair.created_index,
         modified_index: pair.modified_index,
         session: None,
+        flags: None,
         others: BTreeMap::new(),
     });
     serde_json::to_vec(&pairs.collect::<Vec<_>>())
@@ -363,7 +386,7 @@ impl<'de> Visitor<'de> for &mut Reader<'_> {
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<(), A::Error> {
         const REQUIRED: usize = 4;
-        const FIELDS: &[&str] = &["format", "version", "revision", "pairs", "domain", "directories"];
+        const FIELDS: &[&str] = &["format", "version", "revision", "pairs", "domain", "directories", "keys"];
         let mut header = Header { format: FORMAT.to_owned(), version: VERSION };
         let mut seen = Vec::new();
         while let Some(name) = map.next_key::<String>()? {
@@ -379,10 +402,12 @@ impl<'de> Visitor<'de> for &mut Reader<'_> {
                 "revision" => self.header.revision = map.next_value()?,
                 "domain" => self.header.domain = map.next_value()?,
                 "directories" => self.header.directories = map.next_value()?,
+                "keys" => self.header.keys = map.next_value()?,
                 _ => map.next_value_seed(Pairs(&mut *self))?,
             }
             self.accept::<_, A::Error>(header.check())?;
         }
+        self.header.version = header.version;
         FIELDS
             .iter()
             .take(REQUIRED)
@@ -439,6 +464,7 @@ fn own_pair(dumped: Pair, revision: Revision) -> KvPair {
     pair.modified_index = dumped.modified_revision;
     pair.version = dumped.version;
     pair.kvdb_index = revision;
+    pair.flags = dumped.flags;
     pair.ttl = dumped.ttl.map(Duration::from_millis);
     pair.expires_at =
         dumped.expires_at.and_then(|time| SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(time)));
@@ -460,6 +486,7 @@ fn from_portworx(dumped: PortworxPair) -> Result<KvPair> {
     pair.created_index = dumped.created_index;
     pair.modified_index = dumped.modified_index;
     pair.kvdb_index = dumped.kvdb_index;
+    pair.flags = dumped.flags;
     pair.ttl = u64::try_from(dumped.ttl).ok().filter(|seconds| *seconds > 0).map(Duration::from_secs);
     pair.lease = dumped.session.filter(|session| !session.is_empty()).and_then(|session| session.parse().ok());
     Ok(pair)

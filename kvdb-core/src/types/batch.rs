@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{Consistency, Key, KeyRange, LeaseId, Revision};
+use super::{Annotations, Consistency, Key, KeyRange, LeaseId, Revision};
 
 /// Options for reading from a backend.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -45,6 +45,9 @@ pub struct Scan {
     /// such a key. This field is not serialized.
     #[serde(skip)]
     pub wanted: Vec<KeyRange>,
+    /// Set if the list is for a backup. Most stores have nothing to add. This field is not serialized.
+    #[serde(skip)]
+    pub annotations: Option<Annotations>,
 }
 
 impl Default for Scan {
@@ -60,6 +63,7 @@ impl Default for Scan {
             page_bytes: 1 << 20,
             newest: None,
             wanted: Vec::new(),
+            annotations: None,
         }
     }
 }

@@ -48,6 +48,12 @@ impl Info {
         }
     }
 
+    /// Returns whether the backend reports the detail with this name.
+    #[must_use]
+    pub fn has_detail(&self, name: &str) -> bool {
+        self.details.iter().any(|(known, _)| *known == name)
+    }
+
     /// Returns the name under which the handle stores and lists a key. This only differs from `name` if the
     /// `trim_slashes` option is set ([contract 1.8](crate::contract#1.8)).
     ///
@@ -105,6 +111,12 @@ pub struct ListOptions {
     pub limit: Option<usize>,
     /// The timeout for each page. Defaults to the handle's timeout.
     pub timeout: Option<Duration>,
+    /// Whether to return all that a backup needs. On Consul, the pairs then have their [flags](KvPair::flags). In ZooKeeper's
+    /// plain layout, the list includes the empty znodes that have had children, unless a permanent child implies them.
+    /// Cannot be combined with `limit`, `keys_only` or `count_only`.
+    pub for_backup: bool,
+    /// Whether a list for a backup also includes the znodes that their children imply.
+    pub(crate) with_parents: bool,
     /// Whether the bounds are names returned by an earlier listing, in which case `trim_slashes` must not change them.
     pub(crate) has_listed_bounds: bool,
 }

@@ -2,6 +2,7 @@
 //! depends on none of them.
 
 mod admin;
+mod annotations;
 mod attachment;
 mod batch;
 mod call;
@@ -33,6 +34,7 @@ mod value;
 mod watch;
 
 pub use admin::{AdminReply, AdminRequest, MemberInfo, PermissionType, UserGrant};
+pub use annotations::{Annotation, Annotations};
 pub use attachment::Attachment;
 pub use batch::{Batch, Entry, Fetched, Guard, Op, OpResult, Outcome, Page, Read, Scan};
 pub use call::{

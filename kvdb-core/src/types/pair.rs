@@ -93,6 +93,11 @@ pub struct KvPair {
     pub kvdb_index: Revision,
     /// The pair as it was before this write or deletion, if you requested it and the key existed.
     pub previous: Option<Box<KvPair>>,
+    /// The flags with which another program has written the key to Consul. Only the pairs of a dump and of a
+    /// [list for a backup](crate::ListOptions::for_backup) have them. An import or a restore into Consul keeps them.
+    pub flags: Option<u64>,
+    /// Whether only a list for a backup returns the key.
+    pub(crate) is_unlisted: bool,
 }
 
 impl KvPair {
@@ -112,6 +117,8 @@ impl KvPair {
             version: None,
             kvdb_index: Revision::ZERO,
             previous: None,
+            flags: None,
+            is_unlisted: false,
         }
     }
 

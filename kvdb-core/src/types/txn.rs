@@ -1,5 +1,6 @@
 //! The transactions that apps build (contract 4.1).
 
+use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::time::Duration;
 
@@ -196,6 +197,8 @@ pub struct Txn {
     ///
     /// A queue sets this on the small writes that move a job, so that a queue that has filled the store can still drain.
     pub allow_when_full: bool,
+    /// The [flags](KvPair::flags) of the puts that keep another program's, by key.
+    pub(crate) flags: BTreeMap<String, u64>,
 }
 
 /// An internal record that a recipe keeps in the store, hidden from applications.

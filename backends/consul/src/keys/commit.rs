@@ -2,8 +2,9 @@
 //! rejects it and reports a different state, the batch is resent in the form for that state.
 //!
 //! Each write stores a random number in `Flags`. If the reply is lost, finding that number in the store proves that the
-//! write was applied (contract 10.4).
+//! write was applied (contract 10.4). A write that restores another program's flags has no such proof.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -14,6 +15,7 @@ use crate::client::api::{Item, TxnReply, txn_body};
 use crate::client::{Client, Request};
 use crate::error::operation_refused;
 use crate::keys::transaction::{self, Expected, Role, State, Step};
+use crate::protocol::flags;
 use crate::protocol::key_path::name;
 use crate::protocol::marker::marker;
 use crate::state::Shared;
@@ -28,11 +30,6 @@ enum Verdict {
     Again,
 }
 
-/// Returns a random number that clients with signed or floating-point numbers can read too.
-fn random_flags() -> u64 {
-    rand::random_range(1..1 << 53)
-}
-
 /// A marker and the random number that is written with it.
 struct Marker {
     key: String,
@@ -41,7 +38,8 @@ struct Marker {
 }
 
 impl Shared {
-    pub(crate) async fn commit(&self, batch: &Batch) -> Result<Outcome> {
+    /// Commits a batch. The keys in `kept_flags` get these flags instead of a random number.
+    pub(crate) async fn commit(&self, batch: &Batch, kept_flags: &BTreeMap<Key, u64>) -> Result<Outcome> {
         let absent = batch.guards.iter().any(|guard| matches!(guard, Guard::Absent(_)));
         if batch.ops.is_empty() && batch.guards.len() > 1 && absent {
             return match self.all_hold(&batch.guards).await? {
@@ -49,7 +47,7 @@ impl Shared {
                 false => Ok(Outcome::Conflict),
             };
         }
-        let mut expectations = self.expectations(batch)?;
+        let mut expectations = self.expectations(batch, kept_flags)?;
         for _ in 0..ROUNDS {
             if self.takes_from_others(batch, &mut expectations).await? {
                 let holds = batch.guards.is_empty() || self.all_hold(&batch.guards).await?;
@@ -81,8 +79,10 @@ impl Shared {
             let response: TxnReply = reply.json()?;
             if reply.status == 200 {
                 let outcome = self.committed(batch, &expectations, writes, response).await?;
+                // Consul skips a write that repeats both the value and the flags, and then reports the key's old index.
                 if let Outcome::Committed { revision, .. } = &outcome
                     && writes
+                    && kept_flags.is_empty()
                 {
                     self.last_index.wrote(before, revision.get());
                 }
@@ -118,7 +118,7 @@ impl Shared {
     }
 
     /// Returns the expected state of each written key, based on the guards or else on the key cache.
-    fn expectations(&self, batch: &Batch) -> Result<Vec<Expected>> {
+    fn expectations(&self, batch: &Batch, kept_flags: &BTreeMap<Key, u64>) -> Result<Vec<Expected>> {
         let expected = |op: &Op| {
             let cached = self.keys.get(key_of(op)?);
             let previous = matches!(op, Op::Put { previous: true, .. });
@@ -134,7 +134,7 @@ impl Shared {
                 (None, None) if matches!(op, Op::Put { .. }) && !previous => State::Unknown,
                 (_, None) => State::Free,
             };
-            Ok(Expected { state, sure, flags: random_flags() })
+            Ok(Expected { state, sure, flags: kept_flags.get(key_of(op)?).copied().unwrap_or_else(flags::random) })
         };
         batch.ops.iter().map(expected).collect()
     }
@@ -147,7 +147,7 @@ impl Shared {
         let deleted = key_of(deleted)?;
         // This key's path may be shallower than the current marker depth. If so, fall back to a higher directory.
         let place = (0..=self.depth.get()).rev().find_map(|depth| Some((marker(deleted, depth)?, depth)));
-        Ok(place.map(|(key, depth)| Marker { key, depth, flags: random_flags() }))
+        Ok(place.map(|(key, depth)| Marker { key, depth, flags: flags::random() }))
     }
 
     /// Handles a batch that involves at most one key and writes nothing. A plain read checks the key and also returns
@@ -301,7 +301,9 @@ impl Shared {
                 Op::Put { key, .. } => self.item(key, "consistent").await.ok()?.0,
                 _ => None,
             };
-            if let Some(ours) = item.as_ref().filter(|item| item.flags == expected.flags) {
+            if let Some(ours) =
+                item.as_ref().filter(|item| item.flags == expected.flags && flags::are_random(item.flags))
+            {
                 revision = Some(ours.modify_index);
             }
             found.push(item);

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use kvdb_core::backend::Annotation;
 use kvdb_core::{Consistency, Entry, Error, ErrorKind, Fetched, Key, KeyRange, Page, Read, Result, Revision, Scan};
 use kvdb_net::pages;
 use serde::de::DeserializeOwned;
@@ -10,6 +11,7 @@ use crate::client::api::{Item, KvOp, TxnReply, txn_body};
 use crate::client::{Reply, Request};
 use crate::error::{has_status, has_text, is_about_key, is_forbidden, operation_refused};
 use crate::keys::transaction::{State, state_in_refusal};
+use crate::protocol::flags;
 use crate::protocol::key_path::{common_prefix, encoded, key, name};
 use crate::protocol::marker::is_marker;
 use crate::state::Shared;
@@ -155,14 +157,14 @@ impl Shared {
 
     /// Returns every entry of a range at one index.
     pub(crate) async fn snapshot(&self, range: &KeyRange, mode: &str, hold: Option<&Hold>) -> Result<RangeSnapshot> {
-        self.snapshot_for(range, std::slice::from_ref(range), mode, hold).await
+        self.snapshot_for(range, &Scan::default(), mode, hold).await
     }
 
-    /// Like [`Self::snapshot`], for a caller that uses only the `wanted` parts of the range.
+    /// Like [`Self::snapshot`], for a list. It applies the `wanted` and `annotations` of `scan`.
     async fn snapshot_for(
         &self,
         range: &KeyRange,
-        wanted: &[KeyRange],
+        scan: &Scan,
         mode: &str,
         hold: Option<&Hold>,
     ) -> Result<RangeSnapshot> {
@@ -176,10 +178,16 @@ impl Shared {
             Some(reply) => reply,
             None => self.read_prefix(common_prefix(range), &format!("recurse&{mode}"), hold).await?,
         };
+        let wanted = if scan.wanted.is_empty() { std::slice::from_ref(range) } else { &scan.wanted };
         self.check_list(range, wanted, &reply).await?;
         let shown = |key: &Key| range.contains(key.as_bytes()) && !is_marker(key.as_bytes());
-        let mut entries: Vec<Entry> =
-            found::<Item>(&reply)?.into_iter().map(Item::entry).filter(|entry| shown(&entry.key)).collect();
+        let items = found::<Item>(&reply)?;
+        if let Some(annotations) = &scan.annotations {
+            for item in items.iter().filter(|item| !flags::are_random(item.flags)) {
+                annotations.add(key(item.key.clone()), Annotation::Flags(item.flags));
+            }
+        }
+        let mut entries: Vec<Entry> = items.into_iter().map(Item::entry).filter(|entry| shown(&entry.key)).collect();
         if !entries.is_sorted_by(|one, other| one.key < other.key) {
             entries.sort_by(|one, other| one.key.cmp(&other.key));
         }
@@ -241,8 +249,7 @@ impl Shared {
             let (names, revision) = self.names(range, mode).await?;
             (revision, Vec::new(), names)
         } else {
-            let wanted = if scan.wanted.is_empty() { std::slice::from_ref(range) } else { &scan.wanted };
-            let snapshot = self.snapshot_for(range, wanted, mode, None).await?;
+            let snapshot = self.snapshot_for(range, scan, mode, None).await?;
             if mode != STALE && scan.wanted.is_empty() {
                 self.queries.sightings.note(range, snapshot.revision, &snapshot.entries);
             }

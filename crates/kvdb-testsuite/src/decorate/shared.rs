@@ -1,3 +1,4 @@
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -116,6 +117,10 @@ impl Decorator for Shared {
 
     async fn is_delayed(&self, key: &Key) -> Result<bool> {
         self.open()?.is_delayed(key).await
+    }
+
+    async fn commit_with_flags(&self, batch: &Batch, flags: &BTreeMap<Key, u64>) -> Result<Outcome> {
+        self.open()?.commit_with_flags(batch, flags).await
     }
 
     async fn has_lost(&self, revision: Revision) -> Result<bool> {

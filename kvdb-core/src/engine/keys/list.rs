@@ -13,9 +13,10 @@ use futures_util::{StreamExt, stream};
 use super::ListedNames;
 use crate::engine::core::Core;
 use crate::engine::deadline::Deadline;
+use crate::types::{Annotation, Annotations};
 use crate::{
-    Capabilities, Entry, Key, KeyRange, KvAction, KvPair, ListOptions, Operation, Page, Read, Result, Revision, Scan,
-    Target,
+    Capabilities, Entry, Error, Key, KeyRange, KvAction, KvPair, ListOptions, Operation, Page, Read, Result, Revision,
+    Scan, Target,
 };
 
 /// One page of a listing, sorted by key.
@@ -112,6 +113,9 @@ impl Core {
         };
         // Count the names here, because the store's count would include hidden keys.
         let names_only = options.keys_only || options.count_only;
+        if options.for_backup && (names_only || options.limit.is_some()) {
+            return Err(Error::invalid("a list for a backup has all keys and values, so it takes no limit or count"));
+        }
         // Without reads at past revisions, a limited list may have to start over. That is only worthwhile if the limit
         // avoids fetching values.
         let at_once = options.limit.filter(|_| !self.has(Capabilities::REVISION_READS));
@@ -120,21 +124,23 @@ impl Core {
             keys_only: names_only,
             reverse: options.reverse,
             limit: options.limit.filter(|_| at_once.is_none() || !names_only),
+            parents: options.with_parents,
+            annotations: options.for_backup.then(Annotations::default),
             ..Scan::default()
         };
         let deadline = self.deadline(options.timeout);
         let per_page = deadline.renewed();
         let pages = self.raw_pages(&range, &scan, deadline);
         // Only kvdb's own recipes use listed bounds, and they start no callbacks.
-        let is_remembered =
-            self.listings.is_some() && options.limit.is_none() && !options.count_only && !options.has_listed_bounds;
+        let is_whole = options.limit.is_none() && !options.count_only;
+        let is_remembered = self.listings.is_some() && is_whole && !options.has_listed_bounds && !options.for_backup;
         let names = is_remembered.then(|| ListedNames::new(range.clone()));
         let core = Arc::clone(self);
         let lister = Lister { core, pages, range, scan, per_page, at_once, returned: 0, hidden: 0, names };
         let count_only = options.count_only;
         let stream = stream::try_unfold(lister, move |mut lister| async move {
             let page = lister.next().await?;
-            Ok(page.map(|page| (lister.core.user_page(page, names_only, count_only), lister)))
+            Ok(page.map(|page| (lister.core.user_page(page, &lister.scan, count_only), lister)))
         });
         let (core, name) = (Arc::clone(self), target.name().to_owned());
         let explained = stream.map(move |page| page.map_err(|error| core.explain(Operation::List, &name, error)));
@@ -189,17 +195,26 @@ impl Core {
         Ok((present, revision))
     }
 
-    fn user_page(&self, page: Page, names_only: bool, count_only: bool) -> ListPage {
+    fn user_page(&self, page: Page, scan: &Scan, count_only: bool) -> ListPage {
         let revision = page.revision;
         let mut listed = ListPage { revision, ..ListPage::default() };
         if count_only {
             listed.count = page.names.iter().filter(|key| self.domain.relative(key).is_some()).count() as u64;
-        } else if names_only {
+        } else if scan.keys_only {
             listed.names = page.names.iter().filter_map(|key| self.domain.relative(key)).map(Cow::into_owned).collect();
             listed.count = listed.names.len() as u64;
         } else {
             listed.pairs.reserve_exact(page.entries.len());
-            listed.pairs.extend(page.entries.into_iter().filter_map(|entry| self.pair(entry, KvAction::Get, revision)));
+            for entry in page.entries {
+                let annotation = scan.annotations.as_ref().and_then(|annotations| annotations.of(&entry.key));
+                let Some(mut pair) = self.pair(entry, KvAction::Get, revision) else { continue };
+                match annotation {
+                    Some(Annotation::Flags(flags)) => pair.flags = Some(flags),
+                    Some(Annotation::Unlisted) => pair.is_unlisted = true,
+                    None => {}
+                }
+                listed.pairs.push(pair);
+            }
             listed.count = listed.pairs.len() as u64;
         }
         listed

@@ -88,5 +88,7 @@ pub(crate) fn pair(entry: Entry, key: String, action: KvAction, index: Revision)
         version: entry.version,
         kvdb_index: index,
         previous: None,
+        flags: None,
+        is_unlisted: false,
     }
 }

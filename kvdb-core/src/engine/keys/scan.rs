@@ -1,5 +1,6 @@
 //! Counts and lists keys in several directories with a single request.
 
+use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use super::write::mismatched_reply;
@@ -139,7 +140,7 @@ impl Engine {
             let is_leased =
                 NativeCompare { range, comparison: Comparison::NotEqual, subject: NativeSubject::Lease(None) };
             let txn = NativeTxn { compares: vec![is_leased], then, otherwise, ..NativeTxn::default() };
-            match core.run_txn(txn, None, &mut core.deadline(None)).await?.results.pop() {
+            match core.run_txn(txn, None, &BTreeMap::new(), &mut core.deadline(None)).await?.results.pop() {
                 Some(TxnResult::List(pairs)) => Ok(pairs),
                 _ => Ok(Vec::new()),
             }

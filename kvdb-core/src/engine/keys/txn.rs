@@ -1,6 +1,6 @@
 //! Runs atomic if/then/else transactions (contract 4.1), natively if the store supports them and by emulation otherwise.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
 use super::native::{compare_bytes, equal, lost_fence};
@@ -11,7 +11,7 @@ use crate::engine::core::Core;
 use crate::engine::deadline::Deadline;
 use crate::types::Note;
 use crate::{
-    CallOptions, Capabilities, Compare, Comparison, Error, ErrorKind, Fence, KeyRange, KvAction, LeaseId,
+    CallOptions, Capabilities, Compare, Comparison, Error, ErrorKind, Fence, Key, KeyRange, KvAction, LeaseId,
     NativeCompare, NativeOp, NativeReply, NativeResult, NativeSubject, NativeTxn, Op, OpResult, Result, Revision, Txn,
     TxnOp, TxnReply, TxnResult,
 };
@@ -19,11 +19,21 @@ use crate::{
 impl Core {
     /// Runs a transaction without TTLs. One with TTLs goes through [`crate::engine::lease::Leases::txn`], which grants its
     /// leases.
-    pub(crate) async fn txn(&self, mut txn: Txn, options: CallOptions) -> Result<TxnReply> {
+    pub(crate) async fn txn(&self, txn: Txn, options: CallOptions) -> Result<TxnReply> {
         self.ensure_open()?;
+        self.txn_with_leases(txn, &HashMap::new(), &mut self.deadline(options.timeout)).await
+    }
+
+    /// Runs a transaction. `leases` has the lease for each TTL.
+    pub(crate) async fn txn_with_leases(
+        &self,
+        mut txn: Txn,
+        leases: &HashMap<Duration, LeaseId>,
+        deadline: &mut Deadline,
+    ) -> Result<TxnReply> {
         let fence = txn.fence.take();
-        let native = self.lower_txn(txn, &HashMap::new())?;
-        self.run_txn(native, fence.as_ref(), &mut self.deadline(options.timeout)).await
+        let flags = txn.flags.iter().map(|(key, flags)| Ok((self.domain.key(key)?, *flags))).collect::<Result<_>>()?;
+        self.run_txn(self.lower_txn(txn, leases)?, fence.as_ref(), &flags, deadline).await
     }
 
     /// Checks a transaction and makes its keys absolute. `leases` has the lease for each TTL.
@@ -165,11 +175,12 @@ impl Core {
         &self,
         mut txn: NativeTxn,
         fence: Option<&Fence>,
+        flags: &BTreeMap<Key, u64>,
         deadline: &mut Deadline,
     ) -> Result<TxnReply> {
         self.spare_hidden_keys(&mut txn, deadline).await?;
         let reply = match fence {
-            _ if !self.has(Capabilities::NATIVE_TXN) => self.emulate(&txn, fence, deadline).await?,
+            _ if !self.has(Capabilities::NATIVE_TXN) => self.emulate(&txn, fence, flags, deadline).await?,
             None => self.run_natively(&txn, deadline).await?,
             Some(fences) => {
                 let fenced = NativeTxn {

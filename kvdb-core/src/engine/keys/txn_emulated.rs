@@ -34,6 +34,7 @@ impl Core {
         &self,
         txn: &NativeTxn,
         fence: Option<&Fence>,
+        flags: &BTreeMap<Key, u64>,
         deadline: &mut Deadline,
     ) -> Result<NativeReply> {
         let mut blind = without_reads(txn, fence);
@@ -63,7 +64,10 @@ impl Core {
                 return Err(Error::new(ErrorKind::TooLarge { limit }, message));
             }
             // A batch without writes only checks that the entries have not changed. It can be retried.
-            let commit = || self.backend.commit(&choice.batch);
+            let commit = || match flags.is_empty() {
+                true => self.backend.commit(&choice.batch),
+                false => self.backend.commit_with_flags(&choice.batch, flags),
+            };
             match if writes { deadline.write(commit).await } else { deadline.read(commit).await } {
                 Ok(Outcome::Committed { revision, results }) => {
                     self.saw(revision);

@@ -83,12 +83,7 @@ impl Leases {
         }
     }
 
-    async fn txn_under_leases(
-        &self,
-        mut txn: Txn,
-        ttls: &BTreeSet<Duration>,
-        deadline: &mut Deadline,
-    ) -> Result<TxnReply> {
+    async fn txn_under_leases(&self, txn: Txn, ttls: &BTreeSet<Duration>, deadline: &mut Deadline) -> Result<TxnReply> {
         let mut leases: HashMap<Duration, (LeaseId, Duration)> = HashMap::new();
         let mut result = async {
             for ttl in ttls {
@@ -96,9 +91,7 @@ impl Leases {
                 leases.insert(*ttl, (lease, granted));
             }
             let ids = leases.iter().map(|(ttl, (lease, _))| (*ttl, lease.clone())).collect();
-            let fence = txn.fence.take();
-            let native = self.core.lower_txn(txn, &ids)?;
-            self.core.run_txn(native, fence.as_ref(), deadline).await
+            self.core.txn_with_leases(txn, &ids, deadline).await
         }
         .await;
         let mut used: BTreeSet<LeaseId> = BTreeSet::new();

@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use futures_core::stream::BoxStream;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
-use crate::backend::Pin;
+use crate::backend::{Annotations, Pin};
 use crate::{
     Backend, Batch, Capabilities, Entry, Error, ErrorKind, Feed, Fetched, Key, KeyRange, LeaseId, Limits, Outcome,
     Page, Read, Result, Revision, Scan, WatchSpec,
@@ -83,8 +83,8 @@ struct State {
 pub(super) enum Base {
     /// The store, read at a pinned revision.
     Pinned { backend: Arc<dyn Backend>, pin: Pin },
-    /// A copy, sorted by key.
-    Copied(Vec<Entry>),
+    /// A copy, sorted by key. Only a list for a backup has the `unlisted` entries.
+    Copied { entries: Vec<Entry>, unlisted: Vec<Entry>, annotations: Annotations },
 }
 
 impl Frozen {
@@ -141,8 +141,19 @@ impl State {
     }
 
     /// All entries in a range, the overlay included.
-    async fn collect(&self, range: &KeyRange) -> Result<BTreeMap<Key, Entry>> {
+    async fn collect(&self, range: &KeyRange, scan: &Scan) -> Result<BTreeMap<Key, Entry>> {
         let mut all = self.stored(range).await?;
+        if let Some(wanted) = &scan.annotations
+            && let Base::Copied { unlisted, annotations, .. } = &self.base
+        {
+            let inside = unlisted.iter().filter(|entry| range.contains(entry.key.as_bytes()));
+            all.extend(inside.map(|entry| (entry.key.clone(), entry.clone())));
+            for key in all.keys() {
+                if let Some(annotation) = annotations.of(key) {
+                    wanted.add(key.clone(), annotation);
+                }
+            }
+        }
         all.extend(select(&self.overlay(), range));
         Ok(all)
     }
@@ -150,7 +161,7 @@ impl State {
     /// All entries in a range without the overlay.
     async fn stored(&self, range: &KeyRange) -> Result<BTreeMap<Key, Entry>> {
         match &self.base {
-            Base::Copied(entries) => {
+            Base::Copied { entries, .. } => {
                 let from = entries.partition_point(|entry| is_before(&entry.key, range));
                 let inside = entries.iter().skip(from).take_while(|entry| range.contains(entry.key.as_bytes()));
                 Ok(inside.map(|entry| (entry.key.clone(), entry.clone())).collect())
@@ -206,7 +217,7 @@ impl Backend for Frozen {
         let entry = match &state.base {
             _ if overlaid.is_some() => overlaid,
             _ if !within(&state.ranges, key) => None,
-            Base::Copied(entries) => {
+            Base::Copied { entries, .. } => {
                 let place = entries.binary_search_by(|entry| entry.key.cmp(key)).ok();
                 place.and_then(|place| entries.get(place)).cloned()
             }
@@ -233,7 +244,7 @@ impl Backend for Frozen {
         }
         let (state, range, scan) = (Arc::clone(&self.state), range.clone(), scan.clone());
         let pages = async move {
-            let mut entries: Vec<Entry> = state.collect(&range).await?.into_values().collect();
+            let mut entries: Vec<Entry> = state.collect(&range, &scan).await?.into_values().collect();
             if scan.reverse {
                 entries.reverse();
             }

@@ -8,7 +8,7 @@ use futures_util::StreamExt;
 use super::core::Core;
 use super::domain::directory;
 use super::keys::ListedNames;
-use crate::types::GoStore;
+use crate::types::{Annotation, Annotations, GoStore};
 use crate::{Capabilities, Entry, KeyRange, KvPair, Operation, Read, Result, Revision, Scan, SnapshotOptions, Target};
 
 mod frozen;
@@ -66,6 +66,7 @@ struct Copied {
     revision: Revision,
     later_reads: Vec<LaterRead>,
     entries: Vec<Entry>,
+    annotations: Annotations,
 }
 
 impl Snapshot {
@@ -180,7 +181,10 @@ impl Core {
         let (revision, base) = match pin {
             Some(pin) => (pin.revision, Base::Pinned { backend: Arc::clone(&self.backend), pin }),
             None => {
-                let copied = self.copy(&ranges, &options).await?;
+                let mut copied = self.copy(&ranges, &options).await?;
+                let annotations = copied.annotations;
+                let is_unlisted = |entry: &mut Entry| annotations.of(&entry.key) == Some(Annotation::Unlisted);
+                let unlisted = copied.entries.extract_if(.., is_unlisted).collect();
                 if let Some(listings) = &self.listings {
                     for range in &ranges {
                         let mut names = ListedNames::new(range.clone());
@@ -189,7 +193,7 @@ impl Core {
                     }
                 }
                 later_reads = copied.later_reads;
-                (copied.revision, Base::Copied(copied.entries))
+                (copied.revision, Base::Copied { entries: copied.entries, unlisted, annotations })
             }
         };
         let frozen = Frozen::new(&*self.backend, revision, ranges, base);
@@ -225,8 +229,9 @@ impl Core {
         for (index, range) in listed.iter().enumerate() {
             let at = options.at.or((options.consistent && reads_past && index > 0).then_some(copied.revision));
             let wanted = if listed.len() == ranges.len() { Vec::new() } else { ranges.to_vec() };
-            let scan =
-                Scan { read: Read { at, ..Read::default() }, page_bytes: COPIED_PAGE, wanted, ..Scan::default() };
+            let read = Read { at, ..Read::default() };
+            let annotations = Some(copied.annotations.clone());
+            let scan = Scan { read, page_bytes: COPIED_PAGE, wanted, annotations, ..Scan::default() };
             let mut pages = self.raw_pages(range, &scan, self.deadline(options.timeout));
             let mut revision = None;
             while let Some(page) = pages.next().await.transpose()? {

@@ -94,7 +94,7 @@ impl Run {
         self.pending_comparison = None;
         let mut batch = Batch::default();
         let mut same = 0;
-        let may_hide_keys = from.info().details.iter().any(|(name, _)| *name == details::MAY_HIDE_KEYS);
+        let may_hide_keys = from.info().has_detail(details::MAY_HIDE_KEYS);
         let mut unlisted = Vec::new();
         // If the interrupted copy has not recorded the newest of its keys, the newest of all remains unknown.
         let tracks_newest = after.is_none() || position.newest.is_some();

@@ -187,7 +187,7 @@ impl<'a> RestorePlan<'a> {
             revision: self.revision,
             domain: Some(self.restore.kv.info().domain),
             directories: Some(self.scope.directories.clone()),
-            pairs: Vec::new(),
+            ..Dump::default()
         };
         let mut dump = DumpWriter::begin(to, &header)?;
         self.present.iter().try_for_each(|pair| dump.write(pair.clone()))?;

@@ -1,6 +1,6 @@
 //! Checks that a decorator forwards every method of `Backend`, and that the backend guide mentions each one.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -71,6 +71,7 @@ methods! {
     }
     async fn get(&Key::from("a") => &Key, &Read::default() => &Read) -> Fetched;
     async fn commit(&Batch::default() => &Batch) -> Outcome;
+    async fn commit_with_flags(&Batch::default() => &Batch, &BTreeMap::new() => &BTreeMap<Key, u64>) -> Outcome;
     async fn watch(&WatchSpec::new(KeyRange::prefix(b"a"), None, false) => &WatchSpec) -> Feed;
     async fn grant(Duration::ZERO => Duration) -> (LeaseId, Duration);
     async fn keep_alive(&LeaseId::Number(1) => &LeaseId) -> Duration;

@@ -1,0 +1,39 @@
+//! What a backup needs to know about a key beyond its [`Entry`](super::Entry).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::{Key, Mutex};
+
+/// A fact about a listed key that only some stores have.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Annotation {
+    /// Another program has written the key with these flags.
+    Flags(u64),
+    /// Only a list with annotations returns the key, such as an empty znode that has had children.
+    Unlisted,
+}
+
+/// Collects the annotations of one list. A backend adds them before it returns the page with their keys.
+#[derive(Clone, Debug, Default)]
+pub struct Annotations(Arc<Mutex<BTreeMap<Key, Annotation>>>);
+
+impl Annotations {
+    /// Annotates a key.
+    pub fn add(&self, key: Key, annotation: Annotation) {
+        self.0.lock().insert(key, annotation);
+    }
+
+    pub(crate) fn of(&self, key: &Key) -> Option<Annotation> {
+        self.0.lock().get(key).copied()
+    }
+}
+
+impl PartialEq for Annotations {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+}
+
+impl Eq for Annotations {}
