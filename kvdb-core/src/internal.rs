@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use crate::ext::many::{self, Existing};
+use crate::ext::many;
+use crate::ext::writer::Expected;
 pub use crate::monitor::{Monitor, Report};
 use crate::recipes::{Engine, LeasedKeys, Queue};
 use crate::registry::BackendFactory;
@@ -17,6 +18,12 @@ pub mod random {
 /// Turns bytes into text.
 pub mod text {
     pub use crate::text::{NotText, decode, is_utf8, preview, without_mark};
+}
+
+/// Returns a hash that is the same in every release.
+#[must_use]
+pub fn stable_hash(bytes: &[u8]) -> u64 {
+    crate::types::stable_hash(bytes)
 }
 
 /// Makes `portworx` the default lock layout on the stores that support it.
@@ -46,7 +53,7 @@ pub fn check_is_no_uri(store: &BackendFactory, endpoint: &str) -> Result<()> {
 /// # Errors
 /// Also returns `AlreadyExists` if the store has one of the keys. Earlier transactions remain committed.
 pub async fn create_copies<K: Kvdb + ?Sized>(kv: &K, pairs: &[KvPair]) -> Result<u64> {
-    many::import(kv, pairs, LeasedKeys::Expire, Existing::Refuse).await
+    many::import(kv, pairs, LeasedKeys::Expire, Expected::Absent).await
 }
 
 /// Replaces the wall clock of the handle's periodic jobs, queues and lock records.

@@ -34,9 +34,9 @@ pub use types::{
     DeleteOptions, Deleted, Entry, Error, ErrorKind, Event, Feed, Fence, Fetched, GetOptions, Guard, Info, IntoValue,
     Key, KeyRange, KvAction, KvFlags, KvPair, Lease, LeaseChange, LeaseId, LeaseInfo, Limits, ListOptions, LockHolder,
     LockLayout, LockMode, LockOptions, MemberInfo, NativeCompare, NativeOp, NativeReply, NativeResult, NativeSubject,
-    NativeTxn, OnGap, Op, OpResult, Operation, Outcome, Page, PermissionType, Precondition, PutOptions, Read, Result,
-    Retry, Revision, Scan, Secret, SnapshotOptions, Target, Txn, TxnOp, TxnReply, TxnResult, UserGrant, WatchSpec,
-    key_text,
+    NativeTxn, OnGap, Op, OpResult, Operation, Outcome, Page, PermissionType, Precondition, PutOptions, Read, Refusal,
+    Result, Retry, Revision, Scan, Secret, SnapshotOptions, Target, Txn, TxnOp, TxnReply, TxnResult, UserGrant,
+    WatchSpec, key_text,
 };
 pub use wrapper::Handle;
 

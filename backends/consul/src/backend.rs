@@ -223,8 +223,7 @@ impl Backend for ConsulBackend {
 
     /// Consul tells only a session's TTL, so this backend lacks `LEASE_INFO`.
     async fn lease_info(&self, lease: &LeaseId) -> Result<LeaseInfo> {
-        let ttl = self.open_shared()?.ttl_of(lease).await?;
-        Ok(LeaseInfo::new(ttl, ttl, Vec::new()))
+        self.open_shared()?.lease_info(lease).await
     }
 
     /// Lists the members (which needs `operator:read` and `node:read`), or gets or sets the endpoints. Other admin

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kvdb_core::{Capabilities, Error, ErrorKind, LeaseId, Result, Retry};
+use kvdb_core::{Capabilities, Error, ErrorKind, LeaseId, LeaseInfo, Result, Retry};
 use serde_json::json;
 
 use crate::client::Request;
@@ -172,11 +172,14 @@ impl Shared {
     ///
     /// # Errors
     /// Returns `Unsupported` if the session has no TTL or is not listed. ACLs hide a session, so it may still exist.
-    pub(crate) async fn ttl_of(&self, lease: &LeaseId) -> Result<Duration> {
+    pub(crate) async fn lease_info(&self, lease: &LeaseId) -> Result<LeaseInfo> {
         let found = self.client.send(&info(session(lease)?)).await?;
         let sessions: Vec<Session> = if found.status == 200 { found.json()? } else { Vec::new() };
         let ttl = sessions.first().and_then(|session| duration::parse(&session.ttl)).filter(|ttl| !ttl.is_zero());
-        ttl.ok_or_else(|| Error::unsupported(Capabilities::LEASE_INFO))
+        let ttl = ttl.ok_or_else(|| Error::unsupported(Capabilities::LEASE_INFO))?;
+        let mut info = LeaseInfo::new(ttl, ttl, Vec::new());
+        info.is_foreign_lock = sessions.iter().all(|session| session.name != NAME);
+        Ok(info)
     }
 
     /// Destroys a session. Consul reports no error if the session does not exist, so this reads it first.

@@ -34,9 +34,9 @@ pub use kvdb_core::{
     ErrorKind, Event, FatalCallback, Fence, GetOptions, Handle, Info, IntoValue, KvAction, KvFlags, KvPair, Kvdb,
     KvdbExt, Lease, LeaseId, LeaseInfo, Limits, ListOptions, ListPage, Listing, LockGuard, LockHolder, LockLayout,
     LockMode, LockOptions, MemberInfo, OnGap, Operation, Options, Outage, OutageCallback, Pages, PermissionType,
-    Precondition, PutOptions, Result, Retry, Revision, Secret, Snapshot, SnapshotOptions, Target, Tx, Txn, TxnOp,
-    TxnReply, TxnResult, UserGrant, Watch, WatchOptions, WatchStart, backend, builders, contract, internal, key_text,
-    options, recipes, txn, wrapper,
+    Precondition, PutOptions, Refusal, Result, Retry, Revision, Secret, Snapshot, SnapshotOptions, Target, Tx, Txn,
+    TxnOp, TxnReply, TxnResult, UserGrant, Watch, WatchOptions, WatchStart, backend, builders, contract, internal,
+    key_text, options, recipes, txn, wrapper,
 };
 #[cfg(feature = "sim")]
 #[doc(inline)]

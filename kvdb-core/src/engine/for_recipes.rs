@@ -20,7 +20,7 @@ pub(crate) use super::job_ids::{microseconds, unix_microseconds};
 pub(crate) use super::keys::{DirectoryPage, DirectoryScan, KeySpan, ScannedDirectory};
 pub(crate) use super::lease::HeldKey;
 use super::lifecycle::Working;
-pub(crate) use super::lock::{ChangedLocks, ToTheEnd};
+pub(crate) use super::lock::{ChangedLocks, ToTheEnd, is_lock_key};
 use crate::backend::Recovery;
 use crate::monitor::MonitorSlot;
 use crate::random::Generator;

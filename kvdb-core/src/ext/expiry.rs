@@ -5,9 +5,8 @@ use std::time::{Duration, SystemTime};
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
-use crate::backend::sleep_outside;
 use crate::recipes::Queue;
-use crate::{CallOptions, Capabilities, Error, ErrorKind, KvPair, Kvdb, LeaseId, Result, Txn, TxnReply};
+use crate::{CallOptions, Capabilities, Error, ErrorKind, KvPair, Kvdb, LeaseId, Limits, Refusal, Result};
 
 /// How many leases are read at the same time.
 const CONCURRENT_READS: usize = 32;
@@ -17,9 +16,6 @@ const SHORTEST_TTL: Duration = Duration::from_millis(100);
 
 /// From this TTL on, it is rounded down to whole seconds, so that the keys of a transaction can share their leases.
 const ROUNDED_TTL: Duration = Duration::from_secs(10);
-
-/// The most different TTLs in one transaction. Their leases are granted one after another, which delays their ends.
-const TTLS_PER_TRANSACTION: usize = 16;
 
 /// What a copy does with the keys that have a lease or a TTL.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -59,34 +55,43 @@ impl LeasedKeys {
             Self::MakePermanent => return Lifetime::Permanent,
             Self::Expire => {}
         }
-        let Some(expires_at) = pair.expires_at else { return Lifetime::Impossible("its expiry is unknown") };
-        let limits = target.limits();
-        let left = expires_at.duration_since(now).unwrap_or_default();
-        let step = limits.ttl_granularity.max(if left < ROUNDED_TTL {
-            Duration::from_millis(1)
-        } else {
-            Duration::from_secs(1)
-        });
-        let ttl = left
-            .saturating_sub(Duration::from_nanos(u64::try_from(left.as_nanos() % step.as_nanos()).unwrap_or_default()));
-        // With its default settings, etcd grants no TTL below two of its steps.
-        let shortest = limits.ttl_min.max(2 * limits.ttl_granularity).max(SHORTEST_TTL);
-        if ttl < shortest {
-            Lifetime::LeftOut
-        } else if !target.capabilities().contains(Capabilities::TTL) {
-            Lifetime::Impossible("the target has no TTLs")
-        } else if limits.ttl_max.is_some_and(|longest| ttl > longest) {
-            Lifetime::Impossible("the target has no TTL that is so long")
-        } else {
-            Lifetime::Ttl(ttl)
-        }
+        pair.expires_at.map_or(Lifetime::Impossible("its expiry is unknown"), |end| lifetime_until(end, target, now))
     }
 }
 
-/// Returns the error for a key whose copy cannot expire. `cure` names the caller's alternatives.
-pub(crate) fn cannot_expire(key: &str, reason: &str, cure: &str) -> Error {
-    Error::invalid(format!("the key has a lease or a TTL, but its copy cannot expire, because {reason}; {cure}"))
-        .with_key(key)
+impl Lifetime {
+    pub(crate) const fn ttl(self) -> Option<Duration> {
+        if let Self::Ttl(ttl) = self { Some(ttl) } else { None }
+    }
+}
+
+/// Returns how a key that must be gone by `end` is written to `target` at the time `now`.
+pub(crate) fn lifetime_until<K: Kvdb + ?Sized>(end: SystemTime, target: &K, now: SystemTime) -> Lifetime {
+    let limits = target.limits();
+    let left = end.duration_since(now).unwrap_or_default();
+    let step =
+        limits.ttl_granularity.max(if left < ROUNDED_TTL { Duration::from_millis(1) } else { Duration::from_secs(1) });
+    let ttl = left.saturating_sub(Duration::from_nanos_u128(left.as_nanos() % step.as_nanos()));
+    if ttl < shortest_ttl(&limits) {
+        Lifetime::LeftOut
+    } else if !target.capabilities().contains(Capabilities::TTL) {
+        Lifetime::Impossible("the target has no TTLs")
+    } else if limits.ttl_max.is_some_and(|longest| ttl > longest) {
+        Lifetime::Impossible("the target has no TTL that is so long")
+    } else {
+        Lifetime::Ttl(ttl)
+    }
+}
+
+/// Returns the shortest TTL that a copy can have. With its default settings, etcd grants no TTL below two of its steps.
+pub(crate) fn shortest_ttl(limits: &Limits) -> Duration {
+    limits.ttl_min.max(2 * limits.ttl_granularity).max(SHORTEST_TTL)
+}
+
+/// Returns the error for a key whose copy cannot expire. `advice` names the caller's alternatives.
+pub(crate) fn cannot_expire(key: &str, reason: &str, advice: &str) -> Error {
+    let error = Error::invalid(format!("the key has a lease or a TTL, but its copy cannot expire, because {reason}"));
+    error.with_key(key).refused(Refusal::CannotExpire, advice)
 }
 
 /// Sets [`KvPair::expires_at`] of the leased pairs, which were read from `kv`. This costs one read for each lease.
@@ -130,32 +135,4 @@ async fn read_expiry<K: Kvdb + ?Sized>(kv: &K, lease: LeaseId) -> Result<(LeaseI
         },
     };
     Ok((lease, expiry))
-}
-
-/// The different TTLs of the writes in one transaction.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Ttls(BTreeSet<Duration>);
-
-impl Ttls {
-    /// Adds a TTL, unless the transaction has no room for another lease.
-    pub(crate) fn admit(&mut self, ttl: Option<Duration>) -> bool {
-        let fits = ttl.is_none_or(|ttl| self.0.len() < TTLS_PER_TRANSACTION || self.0.contains(&ttl));
-        self.0.extend(ttl.filter(|_| fits));
-        fits
-    }
-}
-
-/// Commits a transaction of copies. A Redis that was just started creates no leased key on a condition, so this waits for
-/// its recovery delay to end, and shortens the TTLs accordingly.
-pub(crate) async fn commit_copies<K: Kvdb + ?Sized>(kv: &K, mut txn: Txn) -> Result<TxnReply> {
-    loop {
-        let reply = kv.txn_opts(txn.clone(), CallOptions::default()).await;
-        let Err(&ErrorKind::Recovering { left }) = reply.as_ref().map_err(Error::kind) else { return reply };
-        sleep_outside(left).await;
-        for op in &mut txn.then {
-            if let crate::TxnOp::Put { ttl: Some(ttl), .. } = op {
-                *ttl = ttl.saturating_sub(left).max(SHORTEST_TTL);
-            }
-        }
-    }
 }

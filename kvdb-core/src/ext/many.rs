@@ -3,34 +3,31 @@
 use std::collections::BTreeMap;
 use std::time::SystemTime;
 
-use super::expiry::{LeasedKeys, Lifetime, Ttls, cannot_expire, commit_copies};
+use super::expiry::{LeasedKeys, Lifetime, cannot_expire};
+use super::writer::{Change, End, Expected, KEY_OVERHEAD, KEYS_PER_PART, Part, Value, Writer, is_too_large};
 use crate::engine::for_recipes::check_put;
-use crate::{Bytes, CallOptions, Error, ErrorKind, KvPair, Kvdb, Result, Txn, TxnOp, TxnResult, txn};
+use crate::{Bytes, CallOptions, Error, ErrorKind, KvPair, Kvdb, Result, Txn, TxnResult, txn};
 
-/// The maximum number of keys in a transaction. The store's own limits may reduce it.
-const KEYS_AT_ONCE: usize = 1_000;
-
-/// An allowance in bytes for the store's per-key overhead, such as protocol framing.
-const OVERHEAD: usize = 64;
-
-/// Returns how many of the leading items fit into one transaction. The result is at least 1.
-fn fitting<K: Kvdb + ?Sized>(kv: &K, sizes: impl Iterator<Item = usize>) -> usize {
-    let (limits, each) = (kv.limits(), kv.info().domain.len() + OVERHEAD);
-    let totals = sizes.take(limits.batch_ops.min(KEYS_AT_ONCE)).scan(0, |total, size| {
-        *total += size + each;
+/// Returns how many of the leading keys one transaction can read. The result is at least 1.
+fn readable<K: Kvdb + ?Sized>(kv: &K, keys: &[String], most: usize) -> usize {
+    let limits = kv.limits();
+    let each = kv.info().domain.len() + KEY_OVERHEAD;
+    let totals = keys.iter().take(limits.batch_ops.min(most)).scan(0, |total, key| {
+        *total += key.len() + each;
         Some(*total)
     });
     totals.take_while(|total| *total <= limits.batch_bytes / 2).count().max(1)
 }
 
 pub(super) async fn get<K: Kvdb + ?Sized>(kv: &K, keys: Vec<String>) -> Result<Vec<Option<KvPair>>> {
-    let (mut found, mut most) = (Vec::with_capacity(keys.len()), KEYS_AT_ONCE);
+    let mut found = Vec::with_capacity(keys.len());
+    let mut most = KEYS_PER_PART;
     while let Some(rest) = keys.get(found.len()..).filter(|rest| !rest.is_empty()) {
-        let count = fitting(kv, rest.iter().take(most).map(String::len));
+        let count = readable(kv, rest, most);
         let reads = Txn { then: rest.iter().take(count).map(txn::get).collect(), ..Txn::default() };
         match kv.txn_opts(reads, CallOptions::default()).await {
             // The reply's size is not known in advance, so retry with half as many keys.
-            Err(error) if count > 1 && matches!(error.kind(), ErrorKind::TooLarge { .. }) => most = count / 2,
+            Err(error) if count > 1 && is_too_large(&error) => most = count / 2,
             reply => found.extend(reply?.results.into_iter().map(|result| match result {
                 TxnResult::Get(pair) => pair,
                 _ => None,
@@ -41,133 +38,58 @@ pub(super) async fn get<K: Kvdb + ?Sized>(kv: &K, keys: Vec<String>) -> Result<V
 }
 
 pub(super) async fn put<K: Kvdb + ?Sized>(kv: &K, pairs: Vec<(String, Bytes)>) -> Result<u64> {
-    put_sorted(kv, checked(kv, pairs)?, Existing::Overwrite).await
+    let info = kv.info();
+    let named = pairs.into_iter().map(|(key, value)| (info.stored_name(&key).into_owned(), value));
+    let last: BTreeMap<String, Bytes> = named.collect();
+    let changes =
+        last.into_iter().map(|(key, value)| Change::new(key, Some(Value::permanent(value)), Expected::Anything));
+    write(kv, changes.collect()).await
 }
 
-/// Returns the last value of each key, by its name in the store. Fails if the store's limits exclude a pair.
-fn checked<K: Kvdb + ?Sized, N: AsRef<str>>(
-    kv: &K,
-    pairs: impl IntoIterator<Item = (N, Bytes)>,
-) -> Result<BTreeMap<String, Bytes>> {
-    let (info, limits) = (kv.info(), kv.limits());
-    let mut last = BTreeMap::new();
-    for (key, value) in pairs {
-        let key = info.stored_name(key.as_ref()).into_owned();
-        check_put(&info.domain, &key, &value, &limits).map_err(|error| error.with_key(&key))?;
-        last.insert(key, value);
-    }
-    Ok(last)
-}
-
-async fn put_sorted<K: Kvdb + ?Sized>(kv: &K, mut last: BTreeMap<String, Bytes>, existing: Existing) -> Result<u64> {
-    let written = last.len() as u64;
-    let mut most = existing.most_keys(kv);
-    while !last.is_empty() {
-        let count = fitting(kv, last.iter().take(most).map(|(key, value)| existing.size(key, value)));
-        let then = last.iter().take(count).map(|(key, value)| txn::put(key, value.clone())).collect();
-        if commit(kv, then, existing, &mut most).await? {
-            std::iter::from_fn(|| last.pop_first()).take(count).for_each(drop);
-        }
-    }
-    Ok(written)
-}
-
-/// What happens if the store already has one of the keys.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Existing {
-    Overwrite,
-    /// Its transaction fails with `AlreadyExists`. This takes a condition for each key.
-    Refuse,
-}
-
-impl Existing {
-    fn most_keys<K: Kvdb + ?Sized>(self, kv: &K) -> usize {
-        match self {
-            Self::Overwrite => KEYS_AT_ONCE,
-            Self::Refuse => kv.limits().batch_ops / 2,
-        }
-    }
-
-    fn size(self, key: &str, value: &Bytes) -> usize {
-        value.len() + key.len() * if self == Self::Refuse { 2 } else { 1 }
-    }
-}
-
-/// Commits the puts. If they are too large for one transaction, lowers `most` and returns `false`.
-async fn commit<K: Kvdb + ?Sized>(kv: &K, then: Vec<TxnOp>, existing: Existing, most: &mut usize) -> Result<bool> {
-    let count = then.len();
-    let committed = match existing {
-        Existing::Overwrite => kv.txn_opts(Txn { then, ..Txn::default() }, CallOptions::default()).await,
-        Existing::Refuse => {
-            let when = then.iter().map(|put| txn::absent(put.key())).collect();
-            commit_copies(kv, Txn { when, then, ..Txn::default() }).await
-        }
-    };
-    match committed {
-        // A store may also limit the total size of the values that a transaction overwrites.
-        Err(error) if count > 1 && matches!(error.kind(), ErrorKind::TooLarge { .. }) => {
-            *most = count / 2;
-            Ok(false)
-        }
-        Ok(reply) if !reply.succeeded => Err(Error::new(ErrorKind::AlreadyExists, "one of the keys exists")),
-        committed => committed.map(|_| true),
-    }
-}
-
+/// Writes the copies of `pairs`. If a key is not as `expected`, fails with `AlreadyExists`.
 pub(crate) async fn import<K: Kvdb + ?Sized>(
     kv: &K,
     pairs: &[KvPair],
     leased: LeasedKeys,
-    existing: Existing,
+    expected: Expected,
 ) -> Result<u64> {
     let info = kv.info();
     let now = SystemTime::now();
-    let mut permanent = Vec::new();
-    let mut expiring = Vec::new();
     let last: BTreeMap<_, _> = pairs.iter().map(|pair| (info.stored_name(&pair.key), pair)).collect();
-    for pair in last.into_values() {
-        match leased.lifetime(pair, kv, now) {
-            Lifetime::Permanent => permanent.push((&pair.key, pair.value.clone())),
-            Lifetime::Ttl(_) => expiring.push(pair),
-            Lifetime::LeftOut => {}
-            Lifetime::Impossible(reason) => {
-                let cure = "call `import_with`, with `LeasedKeys::Skip` or `LeasedKeys::MakePermanent`";
-                return Err(cannot_expire(&pair.key, reason, cure));
-            }
+    let mut changes = Vec::with_capacity(last.len());
+    for (key, pair) in last {
+        let lifetime = leased.lifetime(pair, kv, now);
+        if let Lifetime::Impossible(reason) = lifetime {
+            let advice = "call `import_with`, with `LeasedKeys::Skip` or `LeasedKeys::MakePermanent`";
+            return Err(cannot_expire(&pair.key, reason, advice));
         }
+        changes
+            .extend(Value::copy_of(pair, lifetime).map(|value| Change::new(key.into_owned(), Some(value), expected)));
     }
-    checked(kv, expiring.iter().map(|pair| (&pair.key, pair.value.clone())))?;
-    let permanent = checked(kv, permanent)?;
-    Ok(put_sorted(kv, permanent, existing).await? + put_expiring(kv, expiring, existing).await?)
+    // The permanent keys come first. Keys that expire together are then adjacent, and share a lease.
+    changes.sort_by_key(|change| match change.value {
+        Some(Value { end: End::At(time), .. }) => Some(time),
+        _ => None,
+    });
+    write(kv, changes).await
 }
 
-/// Writes each pair with the time that it has left when its turn comes.
-async fn put_expiring<K: Kvdb + ?Sized>(kv: &K, mut pairs: Vec<&KvPair>, existing: Existing) -> Result<u64> {
-    // Keys that expire together share a lease.
-    pairs.sort_by_key(|pair| pair.expires_at);
-    let mut rest = pairs.as_slice();
-    let mut most = existing.most_keys(kv);
+/// Checks all puts against the store's limits, and then makes them. Returns the number of written keys.
+async fn write<K: Kvdb + ?Sized>(kv: &K, puts: Vec<Change>) -> Result<u64> {
+    let domain = kv.info().domain;
+    let limits = kv.limits();
+    for put in &puts {
+        if let Some(value) = &put.value {
+            check_put(&domain, &put.key, &value.bytes, &limits).map_err(|error| error.with_key(&put.key))?;
+        }
+    }
+    let mut writer = Writer::new(kv, puts);
     let mut written = 0;
-    while !rest.is_empty() {
-        let now = SystemTime::now();
-        let room = fitting(kv, rest.iter().take(most).map(|pair| existing.size(&pair.key, &pair.value)));
-        let mut ttls = Ttls::default();
-        let mut then = Vec::new();
-        let mut taken = 0;
-        for pair in rest.iter().take(room) {
-            if let Lifetime::Ttl(ttl) = LeasedKeys::Expire.lifetime(pair, kv, now) {
-                if !ttls.admit(Some(ttl)) {
-                    break;
-                }
-                then.push(txn::put(&pair.key, pair.value.clone()).ttl(ttl));
-            }
-            taken += 1;
-        }
-        let count = then.len() as u64;
-        if then.is_empty() || commit(kv, then, existing, &mut most).await? {
-            written += count;
-            rest = rest.get(taken..).unwrap_or_default();
-        }
+    while let Some(part) = writer.next().await? {
+        let Part::Written { changes, .. } = part else {
+            return Err(Error::new(ErrorKind::AlreadyExists, "one of the keys exists"));
+        };
+        written += changes.iter().filter_map(Change::written).count() as u64;
     }
     Ok(written)
 }

@@ -20,6 +20,7 @@ mod kept_lease;
 pub(crate) mod many;
 mod transact;
 mod tx;
+pub(crate) mod writer;
 
 use builders::{Delete, DeleteTree, Get, Grant, Keys, List, Lock, Put, Transact, TxnBuilder, WatchBuilder};
 
@@ -517,7 +518,7 @@ pub trait KvdbExt: Kvdb {
         pairs: &'a [KvPair],
         leased: LeasedKeys,
     ) -> impl Future<Output = Result<u64>> + Send + 'a {
-        many::import(self, pairs, leased, many::Existing::Overwrite)
+        many::import(self, pairs, leased, writer::Expected::Anything)
     }
 
     /// Watches a single key, which does not have to exist yet.

@@ -29,7 +29,6 @@
 //! | [`TempKey`] | a marker without options: the value is `1`, and the TTL about 10 s | it writes the key again |
 //! | [`KeptLease`] | several keys that must expire together | the keys stay deleted, and [`KeptLease::lost`] resolves |
 
-mod batch;
 mod callback;
 mod collector;
 mod diff;

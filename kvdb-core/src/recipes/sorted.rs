@@ -18,6 +18,7 @@ pub(super) struct Sorted<'a> {
     /// The revision to read at. If `None`, each restarted list reads the latest state.
     at: Option<Revision>,
     keys_only: bool,
+    for_restore: bool,
     pages: Option<Pages>,
     queue: VecDeque<KvPair>,
     ended: bool,
@@ -35,12 +36,29 @@ impl<'a> Sorted<'a> {
         let after = after.filter(|after| key_text::order(after, &start).is_ge());
         let ended = after.as_ref().is_some_and(|after| !after.starts_with(&start));
         let queue = VecDeque::new();
-        Ok(Self { kv, start, end, after, at, keys_only: false, pages: None, queue, ended, revision: Revision::ZERO })
+        Ok(Self {
+            kv,
+            start,
+            end,
+            after,
+            at,
+            keys_only: false,
+            for_restore: false,
+            pages: None,
+            queue,
+            ended,
+            revision: Revision::ZERO,
+        })
     }
 
     /// Sets whether only the names are read. The pairs then have nothing but their key.
     pub(super) fn keys_only(self, keys_only: bool) -> Self {
         Self { keys_only, ..self }
+    }
+
+    /// Also lists what a backup has, and the keys that exist only as parents.
+    pub(super) fn for_restore(self) -> Self {
+        Self { for_restore: true, ..self }
     }
 
     /// Returns the revision of the listing. Unless `at` is set, it is only known after the first read.
@@ -97,7 +115,14 @@ impl<'a> Sorted<'a> {
     }
 
     fn options(&self) -> ListOptions {
-        ListOptions { at: self.at, keys_only: self.keys_only, has_listed_bounds: true, ..ListOptions::default() }
+        ListOptions {
+            at: self.at,
+            keys_only: self.keys_only,
+            for_backup: self.for_restore,
+            with_parents: self.for_restore,
+            has_listed_bounds: true,
+            ..ListOptions::default()
+        }
     }
 
     /// Counts the remaining keys.

@@ -5,11 +5,8 @@ use std::fmt;
 use std::sync::Arc;
 
 use crate::engine::for_recipes::directory;
+use crate::ext::writer::{Change, Expected, KEYS_PER_PART, Part, Value, Writer, is_too_large};
 use crate::{Error, ErrorKind, Handle, KvPair, Kvdb, KvdbExt, Result, txn};
-
-/// The maximum number of keys per transaction when a transfer is split. Small parts show progress, and an interruption
-/// loses little work.
-const PART: usize = 1_000;
 
 /// Copies or moves a key or a directory within a store.
 ///
@@ -156,10 +153,10 @@ impl Transfer {
         let (pairs, copied) = self.read().await?;
         let (old, new) = pairs.split_at(copied);
         let done = |is_atomic| Transferred { keys: pairs.len() as u64, is_atomic };
-        let continues = !old.is_empty() && (pairs.len() > PART || (step == Step::Move && new.is_empty()));
+        let continues = !old.is_empty() && (pairs.len() > KEYS_PER_PART || (step == Step::Move && new.is_empty()));
         if !continues {
-            match (self.apply(&pairs, step).await, old.first()) {
-                (Err(error), _) if matches!(error.kind(), ErrorKind::TooLarge { .. }) => {}
+            match (self.at_once(&pairs, step).await, old.first()) {
+                (Err(error), _) if is_too_large(&error) => {}
                 // A transfer this small is atomic, so the existing key cannot be left over from an interrupted run.
                 (Err(error), Some(pair)) if *error.kind() == ErrorKind::Modified => return Err(self.exists(pair)),
                 (applied, _) => return applied.map(|()| done(true)),
@@ -224,54 +221,60 @@ impl Transfer {
         Ok((pairs, copied))
     }
 
-    async fn apply(&self, pairs: &[KvPair], step: Step) -> Result<()> {
-        let mut all = self.kv.txn();
-        for pair in pairs {
-            all = all.when(txn::modified(&*pair.key).eq(pair.modified_index));
-            if step == Step::Delete {
-                // Otherwise two moves in opposite directions could delete both keys.
-                all = all.when(txn::present(self.target(pair)));
-            } else {
-                all = all.then(txn::put(self.target(pair), &pair.value));
-                if !self.overwrites {
-                    all = all.when(txn::absent(self.target(pair)));
-                }
-            }
-            if step != Step::Copy {
-                all = all.then(txn::delete(&*pair.key));
-            }
-        }
-        if all.await?.succeeded {
-            return Ok(());
-        }
-        Err(Error::new(ErrorKind::Modified, "somebody wrote one of the keys meanwhile").with_key(&self.from))
+    fn copy_of(&self, pair: &KvPair) -> Change {
+        let expected = if self.overwrites { Expected::Anything } else { Expected::Absent };
+        Change::new(self.target(pair), Some(Value::permanent(pair.value.clone())), expected)
     }
 
-    /// Applies `step` in several transactions, halving their size on `TooLarge`, which guarantees that nothing was written.
-    async fn in_parts(&self, mut rest: &[KvPair], all: usize, step: Step) -> Result<()> {
-        let mut size = (self.kv.limits().batch_ops / 3).clamp(1, PART);
-        while !rest.is_empty() {
-            let (keys, done) = (all as u64, (all - rest.len()) as u64);
-            let (copied, deleted) = if step == Step::Copy { (done, 0) } else { (keys, done) };
-            (self.on_progress.0)(&TransferProgress { keys, copied, deleted });
+    /// Returns the changes of a step. In ZooKeeper's plain layout, a key can only be deleted after those below it.
+    fn changes(&self, pairs: &[KvPair], step: Step) -> Vec<Change> {
+        let deletion = |pair: &KvPair| Change::new(pair.key.clone(), None, Expected::WrittenAt(pair.modified_index));
+        let requiring = |change, condition| Change { requires: Some(Box::new(condition)), ..change };
+        let is_unchanged = |pair: &KvPair| txn::modified(&*pair.key).eq(pair.modified_index);
+        match step {
+            Step::Copy => pairs.iter().map(|pair| requiring(self.copy_of(pair), is_unchanged(pair))).collect(),
+            // Without this condition, two moves in opposite directions could delete both keys.
+            Step::Delete => {
+                pairs.iter().rev().map(|pair| requiring(deletion(pair), txn::present(self.target(pair)))).collect()
+            }
+            Step::Move => pairs.iter().flat_map(|pair| [self.copy_of(pair), deletion(pair)]).collect(),
+        }
+    }
+
+    fn check(&self, part: &Part) -> Result<()> {
+        match part {
+            Part::Written { .. } => Ok(()),
+            Part::Conflict(_) => {
+                Err(Error::new(ErrorKind::Modified, "somebody wrote one of the keys meanwhile").with_key(&self.from))
+            }
+        }
+    }
+
+    async fn at_once(&self, pairs: &[KvPair], step: Step) -> Result<()> {
+        self.check(&Writer::new(&self.kv, self.changes(pairs, step)).all_at_once().await?)
+    }
+
+    /// Applies `step` in several transactions. `all` counts the keys of an earlier run too.
+    async fn in_parts(&self, pairs: &[KvPair], all: usize, step: Step) -> Result<()> {
+        let mut writer = Writer::new(&self.kv, self.changes(pairs, step));
+        while let left @ 1.. = writer.pending().len() {
+            let keys = all as u64;
+            let done = (all - left) as u64;
+            (self.on_progress.0)(&match step {
+                Step::Copy => TransferProgress { keys, copied: done, deleted: 0 },
+                Step::Delete | Step::Move => TransferProgress { keys, copied: keys, deleted: done },
+            });
             // Yield so that the caller can cancel, even if the store's calls always complete immediately.
             tokio::task::yield_now().await;
-            let (part, later) = rest.split_at(size.min(rest.len()));
-            match self.apply(part, step).await {
-                Ok(()) => rest = later,
-                Err(error) if part.len() > 1 && matches!(error.kind(), ErrorKind::TooLarge { .. }) => {
-                    size = part.len() / 2
-                }
-                Err(error) => {
-                    let state = if step == Step::Copy {
-                        "were copied, and none deleted"
-                    } else {
-                        "were deleted, after all were copied"
-                    };
-                    let next = if self.resumes { "; run it again to continue" } else { "" };
-                    let message = format!("{done} of {all} keys {state}, and {} are left{next}", rest.len());
-                    return Err(Error::new(error.kind().clone(), message).with_retry(error.retry()).with_source(error));
-                }
+            if let Err(error) = writer.next().await.and_then(|part| part.iter().try_for_each(|part| self.check(part))) {
+                let state = if step == Step::Copy {
+                    "were copied, and none deleted"
+                } else {
+                    "were deleted, after all were copied"
+                };
+                let next = if self.resumes { "; run it again to continue" } else { "" };
+                let message = format!("{done} of {all} keys {state}, and {left} are left{next}");
+                return Err(Error::new(error.kind().clone(), message).with_retry(error.retry()).with_source(error));
             }
         }
         Ok(())

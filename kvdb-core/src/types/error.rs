@@ -6,7 +6,7 @@ use std::fmt;
 use std::time::Duration;
 
 use super::key_text::{escape, short};
-use super::{Capabilities, DetailedError, Operation, Revision};
+use super::{Capabilities, DetailedError, Operation, Refusal, Revision};
 
 /// A `Result` whose error type defaults to kvdb's [`Error`].
 pub type Result<T, E = Error> = std::result::Result<T, E>;
@@ -49,10 +49,18 @@ struct Inner {
     /// Whether an outage has ended a wait in a lock's queue.
     is_interruption: bool,
     message: Cow<'static, str>,
+    refused: Option<Box<Refused>>,
     operation: Option<Operation>,
     key: Option<String>,
     backend: Option<&'static str>,
     source: Option<Box<dyn StdError + Send + Sync>>,
+}
+
+#[derive(Clone)]
+struct Refused {
+    refusal: Refusal,
+    /// The message without its advice.
+    reason: String,
 }
 
 /// Indicates whether a failed call can be retried. Returned by [`Error::retry`].
@@ -267,6 +275,7 @@ impl Error {
             retry,
             is_interruption: false,
             message: message.into(),
+            refused: None,
             operation: None,
             key: None,
             backend: None,
@@ -445,6 +454,18 @@ impl Error {
     pub fn message(&self) -> &str {
         &self.0.message
     }
+
+    /// Returns why an import, a restore or a mirror has refused to continue, if the caller can lift that refusal.
+    #[must_use]
+    pub fn refusal(&self) -> Option<&Refusal> {
+        self.0.refused.as_ref().map(|refused| &refused.refusal)
+    }
+
+    /// Like [`Error::message`], but without the advice on how to lift a [refusal](Error::refusal).
+    #[must_use]
+    pub fn reason(&self) -> &str {
+        self.0.refused.as_ref().map_or(self.message(), |refused| &refused.reason)
+    }
 }
 
 impl Error {
@@ -472,6 +493,12 @@ impl Error {
         self
     }
 
+    /// Marks the error as a refusal. `advice` names the methods that lift it.
+    pub(crate) fn refused(mut self, refusal: Refusal, advice: &str) -> Self {
+        self.0.refused = Some(Box::new(Refused { refusal, reason: self.0.message.to_string() }));
+        self.with_advice(advice)
+    }
+
     /// Copies the error so that several callers can receive it. The source cannot be cloned, so its text is added to the message.
     pub(crate) fn duplicate(&self) -> Self {
         let inner = &self.0;
@@ -484,6 +511,7 @@ impl Error {
                 Some(source) => format!("{} ({source})", inner.message).into(),
                 None => inner.message.clone(),
             },
+            refused: inner.refused.clone(),
             operation: inner.operation,
             key: inner.key.clone(),
             backend: inner.backend,

@@ -106,13 +106,17 @@ pub struct LeaseInfo {
     /// The keys attached to the lease, in sorted order. A `Kvdb` returns them relative to its domain, whereas a backend
     /// returns absolute keys.
     pub keys: Vec<String>,
+    /// Whether another program uses the lease to lock its keys, as every Consul session does that isn't kvdb's. This field is not
+    /// serialized.
+    #[serde(skip)]
+    pub is_foreign_lock: bool,
 }
 
 impl LeaseInfo {
     /// Creates the information that a backend returns about a lease.
     #[must_use]
     pub const fn new(granted: Duration, remaining: Duration, keys: Vec<String>) -> Self {
-        Self { granted, remaining, keys }
+        Self { granted, remaining, keys, is_foreign_lock: false }
     }
 }
 

@@ -23,6 +23,7 @@ mod lock;
 mod native_txn;
 mod operation;
 mod pair;
+mod refusal;
 mod revision;
 mod secret;
 mod slashes;
@@ -59,6 +60,7 @@ pub use native_txn::{LeaseChange, NativeCompare, NativeOp, NativeReply, NativeRe
 pub use operation::Operation;
 pub use pair::{KvAction, KvPair};
 pub(crate) use pair::{from_json, reads_value};
+pub use refusal::Refusal;
 pub use revision::Revision;
 pub use secret::Secret;
 pub(crate) use slashes::Slashes;

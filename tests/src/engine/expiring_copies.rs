@@ -78,7 +78,7 @@ async fn written(ctx: Ctx) -> Proof {
     let restore = Restore::new(&to, dump.clone()).from_domain("");
     if !ctx.has(Capabilities::TTL) {
         expect_kind(to.import(&dump.pairs).await, &ErrorKind::InvalidArgument)?;
-        ensure_eq!((to.count("").await?, restore.preview().await?.left_out()), (0, &["m/leased"][..]));
+        ensure_eq!((to.count("").await?, restore.preview().await?.check().is_err()), (0, true));
         expect_kind(once(&from, &to).preview().await, &ErrorKind::InvalidArgument)?;
         let error = expect_kind(once(&from, &to).run().await, &ErrorKind::InvalidArgument)?;
         ensure!(error.message().contains("`make_permanent()`"), "{error}");

@@ -282,7 +282,7 @@ impl Core {
     pub(crate) async fn lease_expiry(&self, lease: &LeaseId, options: CallOptions) -> Result<LeaseInfo> {
         self.ensure_open()?;
         let info = self.deadline(options.timeout).read(|| self.backend.lease_info(lease)).await?;
-        Ok(LeaseInfo::new(info.granted, info.remaining, Vec::new()))
+        Ok(LeaseInfo { keys: Vec::new(), ..info })
     }
 }
 

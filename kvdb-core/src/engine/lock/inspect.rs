@@ -6,6 +6,7 @@ use std::sync::Arc;
 use futures_core::stream::BoxStream;
 use futures_util::{StreamExt as _, stream};
 
+use super::portworx::named_locker;
 use super::queue::{Directory, Position, Queue};
 use super::{Locks, delete_if_ours};
 use crate::engine::Engine;
@@ -13,9 +14,21 @@ use crate::engine::domain::Domain;
 use crate::engine::feed::ResumingFeed;
 use crate::types::LockState;
 use crate::{
-    Capabilities, Changes, Entry, ErrorKind, Key, KeyRange, LockHolder, LockLayout, OnGap, Outcome, Result, Revision,
-    Target, WatchSpec,
+    Capabilities, Changes, Entry, ErrorKind, Key, KeyRange, KvPair, LeaseId, LockHolder, LockLayout, OnGap, Outcome,
+    Result, Revision, Target, WatchSpec,
 };
+
+/// Returns whether a pair is the key of a lock in the layout of etcd's clients or of portworx/kvdb.
+pub(crate) fn is_lock_key(pair: &KvPair) -> bool {
+    pair.lease
+        .as_ref()
+        .is_some_and(|lease| etcd_lock_name(&pair.key, lease).is_some() || named_locker(&pair.value).is_some())
+}
+
+/// Returns the name of the lock in the `etcd` layout that has a waiter with this key and lease.
+fn etcd_lock_name<'k>(key: &'k str, lease: &LeaseId) -> Option<&'k str> {
+    key.strip_suffix(&format!("/{:x}", lease.number()?))
+}
 
 impl Engine {
     /// Returns a hint that explains which locks a listing covers and how to list the others.
@@ -49,8 +62,8 @@ impl Locks {
         if let Some(name) = self.core.domain.lock_name(&entry.key) {
             return Some((name.to_owned(), false));
         }
-        let (key, lease) = (self.core.domain.relative(&entry.key)?, entry.lease.as_ref()?.number()?);
-        Some((key.strip_suffix(&format!("/{lease:x}"))?.to_owned(), true))
+        let key = self.core.domain.relative(&entry.key)?;
+        Some((etcd_lock_name(&key, entry.lease.as_ref()?)?.to_owned(), true))
     }
 
     /// Returns all locks, or only the named lock in the handle's layout.

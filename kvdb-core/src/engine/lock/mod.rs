@@ -49,6 +49,7 @@ mod tree;
 mod wait;
 
 pub(crate) use self::ids::waiter_keys;
+pub(crate) use self::inspect::is_lock_key;
 pub(crate) use cancel::ToTheEnd;
 pub(super) use delay::claim_of;
 pub use guard::LockGuard;

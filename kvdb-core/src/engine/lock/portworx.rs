@@ -138,15 +138,19 @@ impl Locks {
 
 /// The holder's id in the value of the Go library's key: JSON on etcd, plain text on Consul.
 fn locker_id(value: &Bytes) -> String {
+    named_locker(value).unwrap_or_else(|| String::from_utf8_lossy(value).into_owned())
+}
+
+/// Returns the holder's id if the value is the Go library's JSON.
+pub(super) fn named_locker(value: &Bytes) -> Option<String> {
     #[derive(serde::Deserialize)]
     struct Locker {
         #[serde(rename = "LockerID")]
         id: String,
     }
-    match serde_json::from_slice::<Locker>(value) {
-        Ok(locker) => locker.id,
-        Err(_) => String::from_utf8_lossy(value).into_owned(),
-    }
+    // serde would also read an array of one string as this struct.
+    let locker = serde_json::from_slice::<Locker>(value).ok().filter(|_| value.starts_with(b"{"));
+    locker.map(|locker| locker.id)
 }
 
 fn clash(key: &Key) -> Error {

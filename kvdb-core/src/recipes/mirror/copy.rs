@@ -1,5 +1,6 @@
 //! Compares all keys of both stores and writes the differences.
 
+use super::batch::Batch;
 use super::decision::Refusal;
 use super::leased::is_same;
 use super::names::Names;
@@ -10,7 +11,7 @@ use super::survey::{Expectation, Survey};
 use super::target::Target;
 use super::{MirrorPreview, MirrorReason, MirrorStage};
 use crate::backend::details;
-use crate::recipes::batch::Batch;
+use crate::ext::writer::Value;
 use crate::recipes::sorted::{Side, Sorted, next};
 use crate::{Error, ErrorKind, Handle, KvPair, Kvdb, KvdbExt as _, Result, Revision, Snapshot};
 
@@ -118,11 +119,11 @@ impl Run {
                 // If another writer has changed the key since the survey, the commit refuses to overwrite it.
                 Side::Both(ours, theirs) => {
                     target.expect(&ours.key, theirs.modified_index);
-                    (ours.key, Some(Some(ours.value)))
+                    (ours.key, Some(Some(Value::permanent(ours.value))))
                 }
                 Side::Left(ours) => {
                     target.expect(&ours.key, Revision::ZERO);
-                    (ours.key, Some(Some(ours.value)))
+                    (ours.key, Some(Some(Value::permanent(ours.value))))
                 }
                 Side::Right(theirs) if theirs.is_leased() && self.leased.skips() => (theirs.key, None),
                 Side::Right(theirs) => {

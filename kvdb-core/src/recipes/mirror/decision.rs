@@ -6,7 +6,7 @@ use super::MirrorReason;
 use super::position::Position;
 use crate::{Error, ErrorKind};
 
-/// The CLI replaces the method names in a mirror's error messages with its own flags.
+/// The advice for [`crate::Refusal::NeedsComparison`].
 pub(super) const COMPARE_ADVICE: &str =
     "check with `preview()` which keys a comparison would delete, then run the mirror once with `compare()`";
 
@@ -59,15 +59,24 @@ impl Refusal {
 
     /// Builds the error. `damage` describes the keys that a comparison would delete or overwrite.
     pub(super) fn error(&self, damage: &str) -> Error {
-        let message = match self {
-            Self::Loss(proof) => format!(
-                "{proof}, and {damage}. The target may be the only copy, so save it first. Then restore the source, or \
-                 check the keys with `preview()` and run the mirror once with `delete()`"
-            ),
-            Self::TrimmingChanged => format!("the target's `trim_slashes` has changed, and {damage}; {COMPARE_ADVICE}"),
-        };
-        Error::new(ErrorKind::NotEmpty, message)
+        match self {
+            Self::Loss(proof) => {
+                let reason = format!("{proof}, and {damage}. The target may be the only copy, so save it first");
+                let advice = "then restore the source, or check the keys with `preview()` and run the mirror once with `delete()`";
+                Error::new(ErrorKind::NotEmpty, reason).refused(crate::Refusal::SourceLostData, advice)
+            }
+            Self::TrimmingChanged => needs_comparison(format!("the target's `trim_slashes` has changed, and {damage}")),
+        }
     }
+}
+
+pub(super) fn needs_comparison(reason: String) -> Error {
+    Error::new(ErrorKind::NotEmpty, reason).refused(crate::Refusal::NeedsComparison, COMPARE_ADVICE)
+}
+
+pub(super) fn protected_keys(reason: impl Into<String>) -> Error {
+    let advice = "allow this with `delete()`, or see the keys with `preview()`";
+    Error::new(ErrorKind::NotEmpty, reason.into()).refused(crate::Refusal::ProtectedKeys, advice)
 }
 
 pub(super) fn decide(facts: Facts<'_>) -> Decision<'_> {

@@ -5,6 +5,7 @@
 use std::time::SystemTime;
 
 use super::MirrorAction;
+use super::batch::Batch;
 use super::leased::Policy;
 use super::position::Position;
 use super::route::Route;
@@ -12,7 +13,7 @@ use super::run::{Run, Stop, stop_for_names_error, stop_for_source_error};
 use super::survey::Damage;
 use super::target::Target;
 use crate::ext::expiry::cannot_expire;
-use crate::recipes::batch::Batch;
+use crate::ext::writer::Value;
 use crate::recipes::sorted::Sorted;
 use crate::recipes::{LeasedKeys, Lifetime, read_expiries};
 use crate::{KvPair, KvdbExt as _, Result, Revision};
@@ -75,26 +76,19 @@ impl Run {
         Ok(())
     }
 
-    fn lifetime(&self, pair: &KvPair) -> Lifetime {
-        LeasedKeys::Expire.lifetime(pair, &self.route.to, SystemTime::now())
-    }
-
     async fn write_leased(&mut self, target: &mut Target, pairs: &[KvPair], position: &Position) -> Result<(), Stop> {
         let found = self.route.to.get_many(pairs.iter().map(|pair| &pair.key)).await?;
         let mut batch = Batch::default();
         let mut damage = Damage::default();
         for (pair, found) in pairs.iter().zip(found) {
-            let ttl = if let Lifetime::Ttl(ttl) = self.lifetime(pair) { Some(ttl) } else { None };
+            let lifetime = LeasedKeys::Expire.lifetime(pair, &self.route.to, SystemTime::now());
+            let value = Value::copy_of(pair, lifetime);
             if !target.expect(&pair.key, found.as_ref().map_or(Revision::ZERO, |found| found.modified_index)) {
-                if ttl.is_some() && found.is_some_and(|found| found.value != pair.value) {
+                if value.is_some() && found.is_some_and(|found| found.value != pair.value) {
                     damage.add(&pair.key, MirrorAction::Overwrite);
                 }
-            } else if ttl.is_some() || found.is_some() {
-                let value = ttl.map(|_| &pair.value);
-                if !batch.push(&pair.key, value, ttl, target.room()) {
-                    self.write(target, std::mem::take(&mut batch), position).await?;
-                    batch.push(&pair.key, value, ttl, target.room());
-                }
+            } else if value.is_some() || found.is_some() {
+                batch.set(pair.key.clone(), value, target.room());
             }
         }
         if !batch.is_empty() {

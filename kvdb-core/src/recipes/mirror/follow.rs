@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::batch::Batch;
 use super::position::{Position, Witness};
 use super::run::{Run, Stop, stop_for_names_error, stop_for_source_error};
 use super::tail::Tail;
 use super::target::Target;
 use super::{MirrorReason, MirrorStage, loss, two_way};
-use crate::recipes::batch::Batch;
 use crate::{
-    Capabilities, Error, ErrorKind, Handle, Kvdb, ListOptions, LockGuard, Result, Revision, Snapshot, WatchOptions,
-    WatchStart,
+    Capabilities, Error, ErrorKind, Handle, Kvdb, ListOptions, LockGuard, Refusal, Result, Revision, Snapshot,
+    WatchOptions, WatchStart,
 };
 
 /// How often the position is saved while all changes are outside the mirrored directory. This must be shorter than the
@@ -136,10 +136,10 @@ impl Run {
         if self.settings.delete {
             return Err(Stop::Compare(MirrorReason::TargetChanged));
         }
-        let message = "others have written too many keys among the copies for the mirror to keep them apart; give the \
-                       mirror its own directory, or check their keys with `preview()` and remove them with `compare()` \
-                       and `delete()`";
-        Err(Error::new(ErrorKind::NotEmpty, message).into())
+        let reason = "others have written too many keys among the copies for the mirror to keep them apart";
+        let advice = "give the mirror its own directory, or check their keys with `preview()` and remove them with \
+                      `compare()` and `delete()`";
+        Err(Error::new(ErrorKind::NotEmpty, reason).refused(Refusal::TooManyForeignKeys, advice).into())
     }
 }
 

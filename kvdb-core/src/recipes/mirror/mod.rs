@@ -24,6 +24,7 @@
 use std::fmt;
 use std::time::Duration;
 
+mod batch;
 mod copy;
 mod decision;
 mod expiring;

@@ -5,9 +5,9 @@
 
 use std::collections::HashMap;
 
+use super::batch::{Batch, Room};
 use super::route::Route;
 use crate::key_text::{escape, order};
-use crate::recipes::batch::{Batch, Room};
 use crate::recipes::sorted::{Side, Sorted};
 use crate::types::Slashes;
 use crate::{Error, KvPair, Kvdb, KvdbExt as _, Result, Revision};

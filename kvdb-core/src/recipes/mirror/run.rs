@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::batch::Batch;
 use super::copy::Comparison;
-use super::decision::{Decision, Facts, Refusal, Stored, decide};
+use super::decision::{Decision, Facts, Refusal, Stored, decide, protected_keys};
 use super::leased::{Leased, Policy};
 use super::loss::Lineage;
 use super::ownership::Copies;
@@ -15,7 +16,6 @@ use super::survey::{Expectation, MissingCopy};
 use super::target::Target;
 use super::{Mirror, MirrorProgress, MirrorReason, MirrorStage, OnProgress, Settings, loss, two_way};
 use crate::engine::for_recipes::Deadline;
-use crate::recipes::batch::Batch;
 use crate::{Error, ErrorKind, Kvdb, LockGuard, LockLayout, LockOptions, Result, Retry};
 
 /// How long the lock outlives a crash, if the target grants it.
@@ -142,7 +142,7 @@ impl Run {
     pub(super) fn source_is_empty(prefix: &str) -> Error {
         let message =
             "the source has no key, and the target would lose all of its keys. If it is the only copy, save it first";
-        Error::new(ErrorKind::NotEmpty, message).with_key(prefix)
+        protected_keys(message).with_key(prefix)
     }
 
     async fn acquire_lock(&mut self) -> Result<LockGuard> {

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use super::decision::COMPARE_ADVICE;
+use super::decision::{needs_comparison, protected_keys};
 use super::leased::Policy;
 use super::preview::Difference;
 use super::{MirrorAction, MirrorPreview};
-use crate::{Error, ErrorKind, KvPair, Result, Revision, key_text};
+use crate::{KvPair, Result, Revision, key_text};
 
 /// The maximum number of keys to name in an error.
 const NAMED: usize = 3;
@@ -42,7 +42,7 @@ impl Damage {
         if self.is_empty() {
             return Ok(());
         }
-        Err(Error::new(ErrorKind::NotEmpty, self.describe("keys that others wrote to the target")))
+        Err(protected_keys(self.describe("keys that others wrote to the target")))
     }
 }
 
@@ -135,9 +135,9 @@ impl Survey {
         let Some(name) = self.unexplained.as_ref().filter(|_| self.all.deleted > 0) else { return Ok(()) };
         let message = format!(
             "the target lacks the source's old key `{name}`, so either its copy was deleted or the source was restored, and \
-             {}. The target may be the only copy, so {COMPARE_ADVICE}",
+             {}. The target may be the only copy",
             self.all.describe("keys")
         );
-        Err(Error::new(ErrorKind::NotEmpty, message))
+        Err(needs_comparison(message))
     }
 }

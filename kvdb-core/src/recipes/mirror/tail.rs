@@ -5,8 +5,9 @@
 
 use futures_util::FutureExt as _;
 
+use super::batch::{Batch, Room};
 use super::leased::{Leased, Policy};
-use crate::recipes::batch::{Batch, Room};
+use crate::ext::writer::Value;
 use crate::{Error, ErrorKind, Event, Result, Revision, Watch};
 
 /// All changes up to a revision that were not returned before.
@@ -69,7 +70,7 @@ impl Tail {
                 return Ok(full.unwrap_or_else(|| std::mem::take(&mut self.whole)));
             };
             let (pair, value) = match &event {
-                Event::Put(pair) => (pair, Some(pair.value.clone())),
+                Event::Put(pair) => (pair, Some(Value::permanent(pair.value.clone()))),
                 Event::Delete(pair) | Event::Expire(pair) => (pair, None),
                 // The source may have lost data, so the deletions before this event must not be applied.
                 Event::Resynced { revision, .. } if *revision < self.newest => {
@@ -177,7 +178,7 @@ mod tests {
         let mut found = Vec::new();
         while let Some(portion) = tail.next(&mut Leased::default()).now_or_never() {
             let portion = portion.unwrap();
-            found.push((portion.batch.ops().len(), portion.reached.get()));
+            found.push((portion.batch.changes().len(), portion.reached.get()));
         }
         found
     }

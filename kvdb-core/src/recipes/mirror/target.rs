@@ -1,8 +1,9 @@
 //! The target store. Changes and the position are written in one commit, with conditions so that only one mirror writes,
 //! and only over its own copies.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 
+use super::batch::{Batch, Room};
 use super::decision::COMPARE_ADVICE;
 use super::leased::Policy;
 use super::ownership::{Copies, Ownership};
@@ -12,12 +13,10 @@ use super::route::Route;
 use super::survey::Damage;
 use super::{MirrorAction, Settings, two_way};
 use crate::engine::for_recipes::directory;
-use crate::ext::expiry::commit_copies;
-use crate::recipes::batch::{Batch, Room};
+use crate::ext::writer::{Change, Expected, Part, Value, Writer, is_too_large};
 use crate::types::Note;
 use crate::{
-    Compare, DeleteOptions, Error, ErrorKind, Fence, GetOptions, Handle, Info, Kvdb, KvdbExt as _, Precondition,
-    PutOptions, Result, Revision, Txn, TxnOp, txn,
+    Compare, Error, ErrorKind, Fence, GetOptions, Handle, Info, Kvdb, KvdbExt as _, Refusal, Result, Revision, Txn,
 };
 
 /// The most keys whose revisions are remembered. A forgotten key may have to be read again.
@@ -160,39 +159,39 @@ impl Target {
         if self.leased == Policy::Skip && !self.spares_others {
             self.spare_leased_keys(batch).await?;
         }
-        let mut ops = batch.ops();
-        let mut size = ops.len();
-        let mut has_reread = self.reads_first && ops.iter().any(|op| self.expected(op.key()).is_none());
+        let to = self.route.to.clone();
+        let position = &Position { announced: None, ..position.clone() };
+        let change =
+            |(key, value): (&String, &Option<Value>)| Change::new(key.clone(), value.clone(), self.expectation(key));
+        let mut changes: Vec<Change> = batch.changes().iter().map(change).collect();
+        let mut has_reread = self.reads_first && changes.iter().any(|change| self.expected(&change.key).is_none());
         if has_reread {
-            self.skip_foreign_keys(&ops.clone(), &mut ops, batch).await?;
+            changes = self.reread(changes, batch).await?;
         }
+        let mut writer = Writer::new(&to, changes).atomic_if_possible();
         loop {
-            let part: Vec<TxnOp> = ops.iter().take(size).cloned().collect();
-            let is_last = part.len() == ops.len();
-            let value = if is_last { position } else { &self.position };
-            let value = Position { announced: None, ..value.clone() };
-            match (self.write(&part, value).await, part.as_slice()) {
-                (Ok(true), _) if is_last => break,
-                (Ok(true), _) => drop(ops.drain(..part.len())),
-                (Ok(false), _) if has_reread => return Err(contention()),
-                (Ok(false), _) => {
-                    self.skip_foreign_keys(&part, &mut ops, batch).await?;
+            match self.write(&mut writer, position).await {
+                Ok(Part::Written { .. }) if writer.pending().is_empty() => break,
+                Ok(Part::Written { .. }) => has_reread = false,
+                Ok(Part::Conflict(_)) if has_reread => return Err(contention()),
+                Ok(Part::Conflict(changes)) => {
+                    writer.retry(self.reread(changes, batch).await?);
                     has_reread = true;
-                    continue;
                 }
-                (Err(error), [op]) if is_too_large(&error) => {
-                    let named = |error| if is_rejection(&error) { rejected(error, op.key()) } else { error };
-                    if !self.write_alone(op).await.map_err(named)? {
-                        batch.skip(op.key());
-                    }
-                    ops.remove(0);
+                Err(error)
+                    if is_too_large(&error)
+                        && let Some(change) = writer.take_next() =>
+                {
+                    let key = change.key.clone();
+                    let written = self.write_alone(change, error, batch).await;
+                    written.map_err(|error| if is_rejection(&error) { rejected(error, &key) } else { error })?;
+                    has_reread = false;
                 }
-                // A store may also limit the bytes of the values that one commit replaces.
-                (Err(error), [_, _, ..]) if is_too_large(&error) => size = part.len() / 2,
-                (Err(error), _) if is_rejection(&error) => return Err(self.name_rejected_key(error, &part).await),
-                (Err(error), _) => return Err(error),
+                Err(error) if is_rejection(&error) => {
+                    return Err(self.name_rejected_key(error, writer.pending()).await);
+                }
+                Err(error) => return Err(error),
             }
-            has_reread = false;
         }
         if self.expected.len() > MOST_EXPECTED {
             self.expected.clear();
@@ -202,60 +201,53 @@ impl Target {
 
     /// Removes the deletions of keys that have a lease in the target.
     async fn spare_leased_keys(&self, batch: &mut Batch) -> Result<()> {
-        let mut deletions = batch.ops();
-        deletions.retain(|op| matches!(op, TxnOp::Delete { .. }));
-        let found = self.route.to.get_many(deletions.iter().map(TxnOp::key)).await?;
-        for (op, found) in deletions.iter().zip(found) {
+        let deletions = batch.changes().iter().filter(|(_, value)| value.is_none());
+        let keys: Vec<String> = deletions.map(|(key, _)| key.clone()).collect();
+        for (key, found) in keys.iter().zip(self.route.to.get_many(&keys).await?) {
             if found.is_some_and(|pair| pair.is_leased()) {
-                batch.skip(op.key());
+                batch.skip(key);
             }
         }
         Ok(())
     }
 
-    /// Rereads the keys of `part`, and removes the changes to skip from `ops` and `batch`.
-    async fn skip_foreign_keys(&mut self, part: &[TxnOp], ops: &mut Vec<TxnOp>, batch: &mut Batch) -> Result<()> {
-        let skipped = self.reread(part).await?;
-        ops.retain(|op| !skipped.contains(op.key()));
-        skipped.iter().for_each(|key| batch.skip(key));
-        Ok(())
-    }
-
-    /// Reads the keys that `ops` would change. Returns those to skip: another writer's key stays if the source has deleted
-    /// it, and needs no write if it has the source's value.
-    async fn reread(&mut self, ops: &[TxnOp]) -> Result<BTreeSet<String>> {
-        let mut skipped = BTreeSet::new();
+    /// Reads the keys of `changes`, and returns the changes with what they must expect now. Removes those of other writers' keys,
+    /// also from `batch`: such a key stays if the source has deleted it, and needs no write if it has the source's value.
+    async fn reread(&mut self, changes: Vec<Change>, batch: &mut Batch) -> Result<Vec<Change>> {
         let mut damage = Damage::default();
-        let found = self.route.to.get_many(ops.iter().map(TxnOp::key)).await?;
+        let found = self.route.to.get_many(changes.iter().map(|change| &change.key)).await?;
         let first_missing = self.own().first_missing();
         self.reads_first =
             self.spares_others && found.iter().flatten().any(|pair| pair.modified_index >= first_missing);
-        for (op, found) in ops.iter().zip(found) {
-            if self.expect(op.key(), found.as_ref().map_or(Revision::ZERO, |pair| pair.modified_index)) {
+        let count = changes.len();
+        let mut remaining = Vec::new();
+        for (change, found) in changes.into_iter().zip(found) {
+            if self.expect(&change.key, found.as_ref().map_or(Revision::ZERO, |pair| pair.modified_index)) {
+                remaining.push(Change { expected: self.expectation(&change.key), ..change });
                 continue;
             }
-            skipped.insert(op.key().to_owned());
-            if let (TxnOp::Put { key, value, .. }, Some(theirs)) = (op, found)
-                && (theirs.value != *value || theirs.lease.is_some())
+            batch.skip(&change.key);
+            if let (Some(ours), Some(theirs)) = (change.written(), found)
+                && (theirs.value != ours.bytes || theirs.lease.is_some())
             {
-                damage.add(key, MirrorAction::Overwrite);
+                damage.add(&change.key, MirrorAction::Overwrite);
             }
         }
-        if !skipped.is_empty() {
+        if remaining.len() < count {
             two_way::refuse(&self.route).await?;
         }
         damage.refuse()?;
-        Ok(skipped)
+        Ok(remaining)
     }
 
     /// Adds the offending key to `error`. A backend rejects a transaction as a whole, so this reads each key to find
     /// one whose name is rejected.
-    async fn name_rejected_key(&self, error: Error, ops: &[TxnOp]) -> Error {
+    async fn name_rejected_key(&self, error: Error, changes: &VecDeque<Change>) -> Error {
         if let Some(key) = error.key().map(str::to_owned) {
             return rejected(error, &key);
         }
-        for key in ops.iter().map(TxnOp::key) {
-            if ops.len() == 1 {
+        for Change { key, .. } in changes {
+            if changes.len() == 1 {
                 return rejected(error, key);
             }
             match self.route.to.get_opts(key, GetOptions::default()).await {
@@ -267,70 +259,69 @@ impl Target {
         error
     }
 
-    /// Commits `ops` and rewrites the position, even if it is unchanged, so that a delayed earlier write fails its
-    /// condition. Returns `false`, and writes nothing, if one of the keys is not as expected.
-    async fn write(&mut self, ops: &[TxnOp], mut position: Position) -> Result<bool> {
-        self.ownership.write(&mut position);
-        let value = position.write()?;
-        self.room.position = value.len();
-        let mut when = vec![Compare::Held(self.lock.clone()), Compare::Held(self.kept.clone())];
-        let guarded = if self.spares_others { ops } else { &[] };
-        when.extend(guarded.iter().map(|op| self.is_copy(op.key())));
-        let note = Some(Note { key: self.kept.key.clone(), value });
-        let txn = Txn { when, then: ops.to_vec(), note, ..Txn::default() };
-        let reply = commit_copies(&self.route.to, txn).await?;
-        if reply.succeeded {
-            self.kept.written = reply.revision;
-            self.position = position;
-            self.note_commit(guarded, reply.revision);
-            return Ok(true);
-        }
-        self.still_ours().await?;
-        let kept = self.route.to.engine().peek(&self.kept.key).await?;
-        let is_unchanged = kept.map_or(Revision::ZERO, |(_, written)| written) == self.kept.written;
-        if is_unchanged && !guarded.is_empty() { Ok(false) } else { Err(contention()) }
-    }
-
-    /// Returns a condition that holds only if the key is absent or a copy. It can also fail for a copy.
-    fn is_copy(&self, key: &str) -> Compare {
-        match self.expected(key) {
-            Some(revision) => txn::modified(key).eq(revision),
-            None => txn::modified(key).lt(self.own().first_missing()),
-        }
-    }
-
-    fn note_commit(&mut self, ops: &[TxnOp], revision: Revision) {
-        self.ownership.note_commit(revision);
-        for op in ops {
-            self.expect(op.key(), if matches!(op, TxnOp::Put { .. }) { revision } else { Revision::ZERO });
-        }
-    }
-
-    /// Writes one oversized change without the position. Returns `false` if it is skipped, and fails if the key changes
-    /// concurrently.
-    async fn write_alone(&mut self, op: &TxnOp) -> Result<bool> {
-        let ops = std::slice::from_ref(op);
-        if !self.reread(ops).await?.is_empty() {
-            return Ok(false);
-        }
-        let modified = self.expected(op.key()).filter(|revision| *revision > Revision::ZERO);
-        let when = Precondition { modified, exists: Some(modified.is_some()), ..Precondition::default() };
-        let fence = Some(self.lock.clone());
-        if let TxnOp::Put { key, value, ttl, .. } = op {
-            // If the mirror stops after the put, the next run recognizes the copy by this announcement.
-            let announced = Some(Announced { key: key.clone(), value: fingerprint(value) });
-            self.write(&[], Position { announced, ..self.position.clone() }).await?;
-            let options = PutOptions { when, fence, ttl: *ttl, ..PutOptions::default() };
-            let copy = self.route.to.put_opts(key, value.clone(), options).await?;
-            self.note_commit(ops, copy.modified_index);
-        } else if modified.is_some() {
-            let options = DeleteOptions { when, fence, ..DeleteOptions::default() };
-            match self.route.to.delete_opts(crate::Target::Key(op.key()), options).await {
-                Err(error) if error != ErrorKind::NotFound => return Err(error),
-                _ => self.expected.clear(),
+    /// Commits the writer's next part. The last part has `position`. Any other rewrites the stored one, so that a delayed earlier
+    /// write fails its condition. Returns a conflict only if one of the keys is not as expected.
+    async fn write(&mut self, writer: &mut Writer<'_, Handle>, position: &Position) -> Result<Part> {
+        let mut sent = position.clone();
+        let frame = |is_last| {
+            sent = if is_last { position.clone() } else { Position { announced: None, ..self.position.clone() } };
+            self.ownership.write(&mut sent);
+            let value = sent.write()?;
+            self.room.position = value.len();
+            let when = vec![Compare::Held(self.lock.clone()), Compare::Held(self.kept.clone())];
+            Ok(Txn { when, note: Some(Note { key: self.kept.key.clone(), value }), ..Txn::default() })
+        };
+        let part = writer.next_with(frame).await?;
+        match &part {
+            Part::Written { changes, revision } => {
+                self.kept.written = *revision;
+                self.position = sent;
+                self.note_commit(if self.spares_others { changes } else { &[] }, *revision);
+            }
+            Part::Conflict(changes) => {
+                self.still_ours().await?;
+                let kept = self.route.to.engine().peek(&self.kept.key).await?;
+                let is_unchanged = kept.map_or(Revision::ZERO, |(_, written)| written) == self.kept.written;
+                if !is_unchanged || !self.spares_others || changes.is_empty() {
+                    return Err(contention());
+                }
             }
         }
-        Ok(true)
+        Ok(part)
+    }
+
+    /// Returns a state that only an absent key or a copy can be in. A copy may also be in another state.
+    fn expectation(&self, key: &str) -> Expected {
+        match self.expected(key) {
+            _ if !self.spares_others => Expected::Anything,
+            Some(revision) => Expected::revision(revision),
+            None => Expected::OlderThan(self.own().first_missing()),
+        }
+    }
+
+    fn note_commit(&mut self, changes: &[Change], revision: Revision) {
+        self.ownership.note_commit(revision);
+        for change in changes {
+            self.expect(&change.key, if change.written().is_some() { revision } else { Revision::ZERO });
+        }
+    }
+
+    /// Writes one change without the position, because the two are `too_large` for one commit. Fails if the key changes
+    /// concurrently.
+    async fn write_alone(&mut self, change: Change, too_large: Error, batch: &mut Batch) -> Result<()> {
+        let to = self.route.to.clone();
+        let Some(mut change) = self.reread(vec![change], batch).await?.pop() else { return Ok(()) };
+        change.expected = Expected::revision(self.expected(&change.key).unwrap_or_default());
+        if let Some(value) = &change.value {
+            // If the mirror stops after the put, the next run recognizes the copy by this announcement.
+            let announced = Some(Announced { key: change.key.clone(), value: fingerprint(&value.bytes) });
+            self.write(&mut Writer::new(&to, []), &Position { announced, ..self.position.clone() }).await?;
+        }
+        match Writer::new(&to, [change]).next_alone(too_large, Some(self.lock.clone())).await? {
+            Part::Written { changes, revision } => self.note_commit(&changes, revision),
+            Part::Conflict(_) => return Err(contention()),
+        }
+        Ok(())
     }
 
     async fn still_ours(&self) -> Result<()> {
@@ -352,10 +343,6 @@ fn contention() -> Error {
     Error::new(ErrorKind::Contention, "the target was changed under the mirror; it continues from the stored position")
 }
 
-fn is_too_large(error: &Error) -> bool {
-    matches!(error.kind(), ErrorKind::TooLarge { .. })
-}
-
 fn is_rejection(error: &Error) -> bool {
     is_too_large(error) || *error == ErrorKind::InvalidArgument
 }
@@ -363,5 +350,8 @@ fn is_rejection(error: &Error) -> bool {
 /// Adds the key and advice to `error`. Correcting the source is not enough, because a resumed run reads the same
 /// revision again.
 fn rejected(error: Error, key: &str) -> Error {
-    error.with_key(key).with_advice(&format!("after you delete or correct this key in the source, {COMPARE_ADVICE}"))
+    error
+        .with_key(key)
+        .with_advice("delete or correct this key in the source")
+        .refused(Refusal::NeedsComparison, COMPARE_ADVICE)
 }

@@ -1,11 +1,13 @@
 //! Makes a domain equal to a dump (contract 13.41).
 //!
-//! [`scope`] decides which keys a restore may touch, [`plan`] compares them with the dump, and [`write`] applies the
-//! differences. Each write is conditional on the state that the plan has read, which is also the state in its safety copy.
+//! [`scope`] decides which keys a restore may touch, [`compare`] finds those that differ from the dump, [`plan`] refuses or
+//! saves them, and [`write`] changes them. Each write is conditional on the state that the plan has read, which is also the state in its safety copy.
 //! A restore keeps no record in the store: after a crash, the next one finds fewer differences.
 
+mod compare;
 mod plan;
 mod scope;
+mod selection;
 mod write;
 
 use std::fmt;
@@ -18,9 +20,13 @@ use crate::{Handle, Result};
 
 /// Returns a domain to the state in a [`Dump`], by writing only the differences.
 ///
-/// A restore changes only the directories that the dump records. It leaves locks alone, and never deletes or overwrites a
-/// key that has a lease now. If the changes don't fit into one transaction, it writes before it deletes, so watchers never
-/// see an emptied domain. If it is interrupted, run it again.
+/// If a restore succeeds, every selected key equals the dump, except those that you have chosen to leave out
+/// ([contract 13.41](crate::contract#13.41)). It changes only the directories that the dump records, and leaves locks alone. If a
+/// key that has a lease now differs from the dump, the restore refuses unless you choose [`Restore::leased`],
+/// [`Restore::live`] or [`Restore::overwrite_leased`].
+///
+/// If the changes don't fit into one transaction, the restore writes before it deletes, so watchers never see an emptied
+/// domain. Only on a full store does it delete first. If it is interrupted, run it again.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -49,9 +55,11 @@ pub struct Restore {
     dump: Dump,
     from_domain: Option<String>,
     directories: Vec<String>,
+    keys: Vec<String>,
     whole_store: bool,
     live: bool,
     leased: LeasedKeys,
+    overwrites_leased: bool,
     on_progress: Arc<dyn Fn(u64) + Send + Sync>,
 }
 
@@ -64,9 +72,11 @@ impl Restore {
             dump,
             from_domain: None,
             directories: Vec::new(),
+            keys: Vec::new(),
             whole_store: false,
             live: false,
             leased: LeasedKeys::default(),
+            overwrites_leased: false,
             on_progress: Arc::new(drop),
         }
     }
@@ -87,13 +97,20 @@ impl Restore {
         self
     }
 
+    /// Restores only this key, or deletes it if the dump lacks it. You can call this several times, and together with
+    /// [`Restore::directory`].
+    pub fn key(mut self, key: impl Into<String>) -> Self {
+        self.keys.push(key.into());
+        self
+    }
+
     /// Allows a restore into a server through a handle without a domain, which reaches the keys of every application.
     pub fn whole_store(mut self) -> Self {
         self.whole_store = true;
         self
     }
 
-    /// Allows a restore while the domain has lock holders or workers.
+    /// Allows a restore while the domain has lock holders or workers, and leaves alone the keys that have a lease now.
     ///
     /// A key that another process changes during the restore then keeps that change. See [`Restored::changed_by_others`].
     pub fn live(mut self) -> Self {
@@ -102,9 +119,21 @@ impl Restore {
     }
 
     /// Sets what happens to the dump's keys that had a lease or a TTL. By default, each gets the time that it has left,
-    /// and is [left out](RestorePlan::left_out) if it cannot expire.
+    /// and the restore refuses if the key cannot expire.
+    ///
+    /// [`LeasedKeys::Skip`] leaves alone every key that has a lease in the dump or in the store.
     pub fn leased(mut self, leased: LeasedKeys) -> Self {
         self.leased = leased;
+        self
+    }
+
+    /// Also overwrites and deletes the keys that have a lease or a TTL now, although a running process may own them. It cannot be
+    /// combined with [`Restore::live`] or [`LeasedKeys::Skip`].
+    ///
+    /// The restore [spares](RestorePlan::spared) the locks of etcd's clients, of portworx/kvdb and of Consul's sessions. It refuses
+    /// to replace a key whose lifetime an undo could not bring back, such as an ephemeral znode.
+    pub fn overwrite_leased(mut self) -> Self {
+        self.overwrites_leased = true;
         self
     }
 
@@ -116,13 +145,15 @@ impl Restore {
 
     /// Checks the dump, and compares it with the store. This changes nothing.
     ///
-    /// The plan keeps the store's present keys in memory.
+    /// The plan keeps the present state of the keys that differ in memory. [`RestorePlan::check`] tells whether it may run.
     ///
     /// # Errors
     /// Besides the [common errors](crate::Kvdb#errors), this method returns:
     ///
-    /// - `InvalidArgument`: The dump is from another domain or lacks a directory that you named, the handle of a server
+    /// - `InvalidArgument`: The dump is from another domain or doesn't cover your selection, the handle of a server
     ///   has no domain, or a key is invalid in the store or occurs twice.
+    /// - `NotFound`: Neither the dump nor the store has a key that matches a [directory](Restore::directory) other than `""`, or
+    ///   a [key](Restore::key).
     /// - `TooLarge`: A key or its value exceeds the store's limits.
     pub async fn preview(&self) -> Result<RestorePlan<'_>> {
         RestorePlan::read(self).await

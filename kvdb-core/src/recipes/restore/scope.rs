@@ -1,20 +1,25 @@
 //! Decides which keys a restore may touch, and checks the dump against the store's limits.
-//!
-//! The CLI replaces the method names in these error messages with its own flags.
+
+use std::collections::HashSet;
 
 use super::Restore;
+use super::plan::some_keys;
 use crate::backend::details;
-use crate::engine::for_recipes::check_put;
+use crate::engine::for_recipes::{check_put, directory};
 use crate::key_text::{escape, order};
 use crate::recipes::sorted::stored_directory;
-use crate::{Error, Handle, KvPair, Kvdb as _, Result};
+use crate::{Error, Handle, KvPair, Kvdb as _, Refusal, Result};
 
 /// The keys that a restore makes equal to the dump.
 #[derive(Debug)]
-pub(super) struct Scope {
+pub(super) struct Scope<'a> {
     /// Sorted directories that don't overlap.
     pub(super) directories: Vec<String>,
-    /// Whether the dump is known to have all keys of these directories. If not, the restore deletes nothing.
+    /// Sorted keys outside those directories.
+    pub(super) single_keys: Vec<String>,
+    /// If the dump describes only some keys of its directories, these are the keys.
+    described: Option<HashSet<&'a str>>,
+    /// Whether the dump is known to have all keys of the scope. If not, the restore deletes nothing.
     pub(super) is_complete: bool,
 }
 
@@ -30,47 +35,79 @@ pub(super) fn sort(kv: &Handle, pairs: &mut [KvPair]) {
     pairs.sort_by(|one, other| order(&one.key, &other.key));
 }
 
-impl Scope {
-    pub(super) fn of(restore: &Restore) -> Result<Self> {
+impl<'a> Scope<'a> {
+    pub(super) fn of(restore: &'a Restore) -> Result<Self> {
         check_domain(restore)?;
-        let stored =
-            |names: &[String]| outermost(names.iter().map(|name| stored_directory(&restore.kv, name)).collect());
-        let named = stored(&restore.directories);
-        let is_known_complete = restore.dump.directories.is_some();
-        if !is_known_complete && !named.is_empty() && restore.dump.pairs.is_empty() {
-            return Err(Error::invalid("the snapshot has no keys, and is not known to be complete; use another"));
-        }
-        let scope = match restore.dump.directories.as_deref().map(stored) {
-            None if named.is_empty() => Self { directories: vec![String::new()], is_complete: false },
-            None => Self { directories: named, is_complete: true },
-            Some(recorded) => {
-                let is_recorded = |name: &str| recorded.iter().any(|directory| name.starts_with(directory));
-                let list = Vec::from_iter(recorded.iter().map(|name| format!("`{}`", escape(name)))).join(", ");
-                if let Some(name) = named.iter().find(|name| !is_recorded(name)) {
-                    return Err(Error::invalid(format!("the snapshot has only the keys below {list}")).with_key(name));
-                }
-                if let Some(pair) = restore.dump.pairs.iter().find(|pair| !is_recorded(&pair.key)) {
-                    let message = if is_recorded(&format!("{}/", pair.key)) {
-                        "`trim_slashes=true` moves this key out of its directory; open the store without that option"
-                            .to_owned()
-                    } else {
-                        format!("the snapshot has this key, although it was taken of {list}; use another")
-                    };
-                    return Err(Error::invalid(message).with_key(&pair.key));
-                }
-                let is_complete = is_known_complete || !named.is_empty();
-                Self { directories: if named.is_empty() { recorded } else { named }, is_complete }
+        let dump = &restore.dump;
+        let has_selection = !restore.directories.is_empty() || !restore.keys.is_empty();
+        let mut scope = Self::new(&restore.kv, &restore.directories, &restore.keys);
+        match &dump.directories {
+            None if !has_selection => scope = Self { directories: vec![String::new()], is_complete: false, ..scope },
+            None if dump.pairs.is_empty() => {
+                return Err(Error::invalid("the snapshot has no keys, and is not known to be complete; use another"));
             }
-        };
+            None => {}
+            Some(directories) => {
+                let recorded = Self::new(&restore.kv, directories, dump.keys.as_deref().unwrap_or_default());
+                recorded.check_covers(&scope, &dump.pairs)?;
+                if !has_selection {
+                    scope = recorded;
+                }
+            }
+        }
+        scope.described = dump.keys.as_ref().map(|keys| keys.iter().map(String::as_str).collect());
         scope.check_pairs(restore)?;
         Ok(scope)
+    }
+
+    fn new(kv: &Handle, directories: &[String], keys: &[String]) -> Self {
+        let mut directories: Vec<String> = directories.iter().map(|name| stored_directory(kv, name)).collect();
+        directories.sort_by(|one, other| order(one, other));
+        directories.dedup_by(|next, kept| next.starts_with(kept.as_str()));
+        let mut scope = Self { directories, single_keys: Vec::new(), described: None, is_complete: true };
+        let info = kv.info();
+        let names = keys.iter().map(|key| info.stored_name(key));
+        scope.single_keys = names.filter(|key| !scope.is_in_directories(key)).map(String::from).collect();
+        scope.single_keys.sort_by(|one, other| order(one, other));
+        scope.single_keys.dedup();
+        scope
+    }
+
+    pub(super) fn is_in_directories(&self, name: &str) -> bool {
+        self.directories.iter().any(|directory| name.starts_with(directory))
+    }
+
+    fn contains(&self, key: &str) -> bool {
+        self.is_in_directories(key) || self.single_keys.binary_search_by(|single| order(single, key)).is_ok()
+    }
+
+    /// Returns whether the dump tells the state of this key of the scope.
+    pub(super) fn describes(&self, key: &str) -> bool {
+        self.described.as_ref().is_none_or(|keys| keys.contains(key))
+    }
+
+    /// Checks that the scope which a dump records contains the user's selection and the dump's own pairs.
+    fn check_covers(&self, selected: &Self, pairs: &[KvPair]) -> Result<()> {
+        let list = || some_keys(&[&self.directories[..], &self.single_keys].concat());
+        let outside = selected.directories.iter().find(|name| !self.is_in_directories(name));
+        if let Some(name) = outside.or_else(|| selected.single_keys.iter().find(|key| !self.contains(key))) {
+            let keys = if self.single_keys.is_empty() { "keys below" } else { "keys" };
+            return Err(Error::invalid(format!("the snapshot has only the {keys} {}", list())).with_key(name));
+        }
+        let Some(pair) = pairs.iter().find(|pair| !self.contains(&pair.key)) else { return Ok(()) };
+        let message = if self.is_in_directories(&format!("{}/", pair.key)) {
+            "`trim_slashes=true` moves this key out of its directory; open the store without that option".to_owned()
+        } else {
+            format!("the snapshot has this key, although it was taken of {}; use another", list())
+        };
+        Err(Error::invalid(message).with_key(&pair.key))
     }
 
     fn check_pairs(&self, restore: &Restore) -> Result<()> {
         let domain = restore.kv.info().domain;
         let limits = restore.kv.limits();
         let mut previous = None;
-        for pair in self.directories.iter().flat_map(|directory| below(&restore.dump.pairs, directory)) {
+        for pair in restore.dump.pairs.iter().filter(|pair| self.contains(&pair.key)) {
             check_put(&domain, &pair.key, &pair.value, &limits).map_err(|error| error.with_key(&pair.key))?;
             if previous.replace(&pair.key) == Some(&pair.key) {
                 let message = "the snapshot has two keys with this name; if they differ in their slashes, open the store \
@@ -88,34 +125,44 @@ pub(super) fn below<'a>(pairs: &'a [KvPair], directory: &str) -> &'a [KvPair] {
     rest.split_at(rest.partition_point(|pair| pair.key.starts_with(directory))).0
 }
 
-/// Sorts directories, and removes those that lie inside another one.
-fn outermost(mut directories: Vec<String>) -> Vec<String> {
-    directories.sort_by(|one, other| order(one, other));
-    directories.dedup_by(|next, kept| next.starts_with(kept.as_str()));
-    directories
+/// Looks up a key among the sorted pairs.
+pub(super) fn find<'a>(pairs: &'a [KvPair], key: &str) -> Option<&'a KvPair> {
+    pairs.get(pairs.binary_search_by(|pair| order(&pair.key, key)).ok()?)
 }
 
 fn check_domain(restore: &Restore) -> Result<()> {
     let info = restore.kv.info();
+    let is_server = info.has_detail(details::ENDPOINTS);
     let describe = |domain: &str| match domain {
         "" => "no domain".to_owned(),
         domain => format!("the domain `{}`", escape(domain)),
     };
     let expected = restore.from_domain.as_deref().unwrap_or(&info.domain);
     if let Some(recorded) = restore.dump.domain.as_deref().filter(|recorded| *recorded != expected) {
-        return Err(Error::invalid(format!(
-            "the snapshot was taken with {}, not with {}; check the file and the store, or accept it with `from_domain({})`",
-            describe(recorded),
-            describe(expected),
-            escape(recorded)
-        )));
+        let reason = format!("the snapshot was taken with {}, not with {}", describe(recorded), describe(expected));
+        let ours = directory(&info.domain);
+        let theirs = directory(recorded);
+        // If one domain contains the other, accepting the dump would move its keys up or down within the same store.
+        if let Some(inner) = ours.strip_prefix(&*theirs).filter(|inner| !inner.is_empty())
+            && !below(&restore.dump.pairs, inner).is_empty()
+        {
+            let reason = format!("{reason}, so its keys for this domain begin with `{}`", escape(inner));
+            let advice =
+                format!("open the store with {}, and select `directory({})`", describe(recorded), escape(inner));
+            let refusal = Refusal::EnclosingDomain { domain: recorded.to_owned(), directory: inner.to_owned() };
+            return Err(Error::invalid(reason).refused(refusal, &advice));
+        }
+        if is_server && theirs.starts_with(&*ours) && theirs != ours {
+            return Err(Error::invalid(format!("{reason}; open the store with {}", describe(recorded))));
+        }
+        let advice = format!("check the file and the store, or accept it with `from_domain({})`", escape(recorded));
+        return Err(Error::invalid(reason).refused(Refusal::OtherDomain(recorded.to_owned()), &advice));
     }
-    let is_server = info.details.iter().any(|(name, _)| *name == details::ENDPOINTS);
     if is_server && info.domain.is_empty() && !restore.whole_store {
-        return Err(Error::invalid(
-            "the store was opened without a domain, so the restore can change the keys of every application on the server; \
-             name the domain, or allow this with `whole_store()`",
-        ));
+        let reason = "the store was opened without a domain, so the restore can change the keys of every application on the server";
+        return Err(
+            Error::invalid(reason).refused(Refusal::NoDomain, "name the domain, or allow this with `whole_store()`")
+        );
     }
     Ok(())
 }

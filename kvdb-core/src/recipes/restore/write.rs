@@ -1,18 +1,18 @@
 //! Writes the changes of a plan, and verifies them.
 
-use std::collections::VecDeque;
-use std::time::Duration;
+use std::collections::HashSet;
+use std::time::{Duration, SystemTime};
 
 use super::Restore;
-use super::plan::{Change, RestorePlan, some_of};
-use crate::ext::expiry::commit_copies;
-use crate::key_text::escape;
-use crate::recipes::batch::{Batch, Room};
-use crate::recipes::{LeasedKeys, Lifetime, MirrorAction};
-use crate::{
-    Bytes, DeleteOptions, Error, ErrorKind, KvPair, Kvdb as _, KvdbExt as _, Precondition, PutOptions, Result,
-    Revision, Target, Txn, txn,
-};
+use super::compare::{Difference, Differences};
+use super::plan::some_keys;
+use super::scope::Scope;
+use crate::backend::details;
+use crate::ext::writer::{Change, End, Expected, Part, Writer};
+use crate::{Error, ErrorKind, Handle, KvPair, Kvdb as _, KvdbExt as _, Refusal, Result, Revision};
+
+/// How much earlier than its original a copy can expire, because its TTL is rounded down.
+const TTL_ROUNDING: Duration = Duration::from_secs(2);
 
 /// What a restore has changed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -28,179 +28,164 @@ pub struct Restored {
     pub changed_by_others: Vec<String>,
 }
 
-/// A change that the store has confirmed.
-struct Written<'p> {
-    change: &'p Change<'p>,
+/// A transaction that the store has confirmed.
+struct Commit {
+    changes: Vec<Change>,
     revision: Revision,
-    lifetime: Option<Lifetime>,
 }
 
-struct Writer<'p> {
-    restore: &'p Restore,
-    pending: VecDeque<&'p Change<'p>>,
-    written: Vec<Written<'p>>,
-    changed_by_others: Vec<String>,
-}
-
-pub(super) async fn apply(plan: &RestorePlan<'_>) -> Result<Restored> {
-    let restore = plan.restore;
-    let mut writer =
-        Writer { restore, pending: plan.changes.iter().collect(), written: Vec::new(), changed_by_others: Vec::new() };
-    writer.write_all().await?;
-    if restore.live {
-        writer.verify_own_writes().await?;
-    } else if !plan.changes.is_empty() {
-        let differences = RestorePlan::compare(restore).await?.changes;
-        // A key with a short TTL can have expired by now, or be about to.
-        let differences = differences.iter().filter(|change| !change.wanted.is_some_and(|pair| has_ttl(restore, pair)));
-        refuse_changes(differences.map(|change| change.key.as_str()))?;
+pub(super) async fn apply(restore: &Restore, scope: &Scope<'_>, mut differences: Vec<Difference>) -> Result<Restored> {
+    if differences.is_empty() {
+        return Ok(Restored::default());
     }
-    let count = |action| writer.written.iter().filter(|written| written.change.action() == action).count() as u64;
-    Ok(Restored {
-        created: count(MirrorAction::Create),
-        overwritten: count(MirrorAction::Overwrite),
-        deleted: count(MirrorAction::Delete),
-        changed_by_others: writer.changed_by_others,
-    })
-}
-
-fn has_ttl(restore: &Restore, pair: &KvPair) -> bool {
-    pair.is_leased() && restore.leased == LeasedKeys::Expire
-}
-
-impl<'p> Writer<'p> {
-    async fn write_all(&mut self) -> Result<()> {
-        let kv = &self.restore.kv;
-        let room = Room::without_position(&kv.limits(), &kv.info().domain).with_conditions();
-        let whole = room.clone().unbounded();
-        let room = if self.next_batch(&whole, usize::MAX).len() == self.pending.len() { whole } else { room };
-        let mut most = usize::MAX;
-        while !self.pending.is_empty() {
-            let batch = self.next_batch(&room, most);
-            let committed = match (self.commit(&batch).await, batch.as_slice()) {
-                (Err(error), [one]) if is_too_large(&error) => self.write_alone(one).await?,
-                // A store may also limit the bytes of the values that one commit replaces.
-                (Err(error), _) if is_too_large(&error) => {
-                    most = batch.len() / 2;
-                    continue;
-                }
-                (committed, _) => committed?,
-            };
-            let Some(revision) = committed else {
-                self.drop_changed(batch.len()).await?;
-                continue;
-            };
-            self.pending.drain(..batch.len());
-            (self.restore.on_progress)(batch.len() as u64);
-            self.written.extend(batch.into_iter().map(|written| Written { revision, ..written }));
-        }
-        Ok(())
-    }
-
-    /// Returns as many of the first pending changes as fit into one commit, but at most `most`.
-    fn next_batch(&self, room: &Room, most: usize) -> Vec<Written<'p>> {
-        let mut batch = Batch::default();
-        let planned = self.pending.iter().take(most).map(|&change| Written {
-            change,
-            revision: Revision::ZERO,
-            lifetime: change.lifetime(self.restore),
-        });
-        planned.take_while(|next| batch.push(&next.change.key, next.value(), next.ttl(), room)).collect()
-    }
-
-    /// Returns the revision of the commit, or `None` if one of its keys has changed since the plan was made.
-    async fn commit(&self, batch: &[Written<'_>]) -> Result<Option<Revision>> {
-        let mut commit = Txn::default();
-        for next in batch {
-            let Change { key, found, .. } = next.change;
-            commit.when.push(txn::modified(key).eq(*found));
-            commit.then.push(match (next.value(), next.ttl()) {
-                (Some(value), Some(ttl)) => txn::put(key, value.clone()).ttl(ttl),
-                (Some(value), None) => txn::put(key, value.clone()),
-                (None, _) => txn::delete(key),
-            });
-        }
-        let reply = commit_copies(&self.restore.kv, commit).await?;
-        Ok(reply.succeeded.then_some(reply.revision))
-    }
-
-    /// Like [`Writer::commit`], for a value that leaves no room for a transaction's condition.
-    async fn write_alone(&self, next: &Written<'_>) -> Result<Option<Revision>> {
-        let Change { key, found, .. } = next.change;
-        let modified = Some(*found).filter(|found| *found > Revision::ZERO);
-        let when = Precondition { modified, exists: Some(modified.is_some()), ..Precondition::default() };
-        let kv = &self.restore.kv;
-        let written = match next.value() {
-            Some(value) => {
-                let options = PutOptions { when, ttl: next.ttl(), ..PutOptions::default() };
-                kv.put_opts(key, value.clone(), options).await.map(|pair| pair.modified_index)
+    let kv = &restore.kv;
+    let epoch = Epoch::of(kv);
+    let replacing = differences.iter().filter(|difference| difference.replaces_leased_key());
+    let leased: HashSet<String> = replacing.map(|difference| difference.change.key.clone()).collect();
+    // A store whose keys form a tree deletes a key only after those below it, which sort after it.
+    let puts = differences.partition_point(|difference| difference.change.value.is_some());
+    differences.split_at_mut(puts).1.reverse();
+    let mut writer = Writer::new(kv, differences.into_iter().map(|difference| difference.change)).atomic_if_possible();
+    let mut restored = Restored::default();
+    let mut commits = Vec::new();
+    while let Some(part) = writer.next().await? {
+        match part {
+            Part::Written { changes, revision } => {
+                (restore.on_progress)(changes.len() as u64);
+                restored.count(&changes);
+                commits.extend(restore.live.then_some(Commit { changes, revision }));
             }
-            None => {
-                let options = DeleteOptions { when, ..DeleteOptions::default() };
-                kv.delete_opts(Target::Key(key), options).await.map(|deleted| deleted.revision)
+            Part::Conflict(changes) => {
+                writer.retry(without_changed_keys(kv, changes, &leased, &mut restored.changed_by_others).await?);
+                if !restore.live {
+                    refuse_changes(&restored.changed_by_others)?;
+                }
+            }
+        }
+    }
+    if restore.live {
+        verify_own_writes(kv, &commits, &epoch).await?;
+    } else {
+        verify_scope(restore, scope).await?;
+    }
+    Ok(restored)
+}
+
+impl Restored {
+    fn count(&mut self, changes: &[Change]) {
+        for change in changes {
+            match (change.written(), change.expected) {
+                (Some(_), Expected::Absent) => self.created += 1,
+                (Some(_), _) => self.overwritten += 1,
+                (None, Expected::Absent) => {}
+                (None, _) => self.deleted += 1,
+            }
+        }
+    }
+}
+
+/// Rereads the keys of a part whose conditions have failed. Returns the changes to send again, and adds the keys that others have
+/// changed to `changed`. `leased` has the keys that had a lease when the plan was made.
+async fn without_changed_keys(
+    kv: &Handle,
+    part: Vec<Change>,
+    leased: &HashSet<String>,
+    changed: &mut Vec<String>,
+) -> Result<Vec<Change>> {
+    let is_tree = kv.info().has_detail(details::KEYS_FORM_TREE);
+    let pairs = kv.get_many(part.iter().map(|change| &change.key)).await?;
+    let mut remaining = Vec::new();
+    let mut is_explained = false;
+    for (mut change, pair) in part.into_iter().zip(pairs) {
+        if change.expected.is_met_by(pair.as_ref()) {
+            remaining.push(change);
+            continue;
+        }
+        is_explained = true;
+        change.expected = match (change.expected, pair) {
+            // The key has expired.
+            (_, None) if leased.contains(&change.key) => Expected::Absent,
+            // The key is only a parent, which no list shows.
+            (Expected::Absent, Some(pair)) if is_tree && pair.value.is_empty() && !pair.is_leased() => Expected::Empty,
+            _ => {
+                changed.push(change.key);
+                continue;
             }
         };
-        match written {
-            Err(error) if error.is_conflict() || error.is_not_found() => Ok(None),
-            written => written.map(Some),
+        remaining.push(change);
+    }
+    if !is_explained {
+        return Err(Error::new(ErrorKind::Contention, "keys keep changing during the restore; run it again"));
+    }
+    Ok(remaining)
+}
+
+/// Fails if a key of the scope still differs from the dump.
+async fn verify_scope(restore: &Restore, scope: &Scope<'_>) -> Result<()> {
+    let Differences { changes, contested, irreversible, .. } = Differences::read(restore, scope).await?;
+    let differing =
+        changes.into_iter().filter(|difference| difference.found.is_some() || !may_have_expired(&difference.change));
+    refuse_changes(&Vec::from_iter(
+        differing.map(|difference| difference.change.key).chain(contested).chain(irreversible),
+    ))
+}
+
+fn may_have_expired(change: &Change) -> bool {
+    matches!(change.written().map(|value| &value.end), Some(End::At(end)) if *end < SystemTime::now() + TTL_ROUNDING)
+}
+
+/// Fails if the store has lost one of the commits, as it can in a failover. `epoch` is from before the first of them.
+async fn verify_own_writes(kv: &Handle, commits: &[Commit], epoch: &Epoch) -> Result<()> {
+    let mut lost = Vec::new();
+    for Commit { changes, revision } in commits {
+        let pairs = kv.get_many(changes.iter().map(|change| &change.key)).await?;
+        let is_ours = |pair: &KvPair| pair.modified_index == *revision;
+        // Any other state than ours is either a later write, or what a loss has left. Only the store knows which.
+        let differs = |(change, pair): &(&Change, &Option<KvPair>)| match (change.written(), pair) {
+            (Some(value), Some(pair)) => pair.value != value.bytes,
+            (Some(_), None) => !may_have_expired(change),
+            (None, pair) => pair.is_some(),
+        };
+        let differing: Vec<_> = changes.iter().zip(&pairs).filter(differs).collect();
+        let is_old = |(change, pair): &(&Change, &Option<KvPair>)| {
+            pair.as_ref()
+                .is_some_and(|pair| is_ours(pair) || change.expected == Expected::WrittenAt(pair.modified_index))
+        };
+        let may_be_lost = !differing.is_empty() && (Epoch::of(kv) != *epoch || kv.engine().has_lost(*revision).await?);
+        if may_be_lost || differing.iter().any(is_old) {
+            lost.extend(differing.into_iter().map(|(change, _)| &change.key));
         }
     }
-
-    /// Removes those of the first `count` pending changes whose keys others have changed. Only a live restore continues.
-    async fn drop_changed(&mut self, count: usize) -> Result<()> {
-        let first: Vec<&Change<'_>> = self.pending.drain(..count).collect();
-        let now = self.restore.kv.get_many(first.iter().map(|change| &change.key)).await?;
-        let known = self.changed_by_others.len();
-        for (change, pair) in first.into_iter().zip(now).rev() {
-            if pair.map_or(Revision::ZERO, |pair| pair.modified_index) == change.found {
-                self.pending.push_front(change);
-            } else {
-                self.changed_by_others.insert(known, change.key.clone());
-            }
-        }
-        if self.changed_by_others.len() == known {
-            return Err(Error::new(ErrorKind::Contention, "keys keep changing during the restore; run it again"));
-        }
-        if self.restore.live { Ok(()) } else { refuse_changes(self.changed_by_others.iter().map(String::as_str)) }
+    if lost.is_empty() {
+        return Ok(());
     }
+    let keys = some_keys(&lost);
+    let message =
+        format!("the restore is not complete, because the store may have lost its writes to {keys}; run it again");
+    Err(Error::new(ErrorKind::Modified, message))
+}
 
-    /// Fails if the store shows a state from before one of the writes, as it can after a failover.
-    async fn verify_own_writes(&self) -> Result<()> {
-        let now = self.restore.kv.get_many(self.written.iter().map(|written| &written.change.key)).await?;
-        let lost = self.written.iter().zip(now).filter(|(written, pair)| match pair {
-            Some(pair) if pair.modified_index == written.revision => Some(&pair.value) != written.value(),
-            Some(pair) => pair.modified_index <= written.change.found,
-            None => false,
-        });
-        refuse_changes(lost.map(|(written, _)| written.change.key.as_str()))
+/// Changes whenever the store may have lost writes.
+#[derive(PartialEq, Eq)]
+struct Epoch {
+    /// Only a handle with a recovery delay counts epochs.
+    number: Option<u64>,
+    name: Option<String>,
+}
+
+impl Epoch {
+    fn of(kv: &Handle) -> Self {
+        let name = kv.info().details.into_iter().find_map(|(name, value)| (name == details::EPOCH).then_some(value));
+        Self { number: kv.engine().recovery().map(|recovery| recovery.epoch), name }
     }
 }
 
-impl Written<'_> {
-    /// Returns the value to write. A key that has run out of time since the plan was made is deleted instead.
-    fn value(&self) -> Option<&Bytes> {
-        self.lifetime.and(self.change.wanted).map(|pair| &pair.value)
-    }
-
-    const fn ttl(&self) -> Option<Duration> {
-        if let Some(Lifetime::Ttl(ttl)) = self.lifetime { Some(ttl) } else { None }
-    }
-}
-
-fn is_too_large(error: &Error) -> bool {
-    matches!(error.kind(), ErrorKind::TooLarge { .. })
-}
-
-/// Fails unless there are no keys that were changed during the restore.
-fn refuse_changes<'k>(keys: impl Iterator<Item = &'k str>) -> Result<()> {
-    let keys = Vec::from_iter(keys.map(|key| format!("`{}`", escape(key))));
+/// Fails if any keys were changed during the restore.
+fn refuse_changes(keys: &[String]) -> Result<()> {
     if keys.is_empty() {
         return Ok(());
     }
-    let message = format!(
-        "the restore is not complete, because these keys changed while it ran: {}; stop their writers and run it again, or \
-         keep such changes with `live()`",
-        some_of(&keys)
-    );
-    Err(Error::new(ErrorKind::Modified, message))
+    let reason = format!("the restore is not complete, because these keys changed while it ran: {}", some_keys(keys));
+    let advice = "stop their writers and run it again, or keep such changes with `live()`";
+    Err(Error::new(ErrorKind::Modified, reason).refused(Refusal::ChangedDuringRestore, advice))
 }

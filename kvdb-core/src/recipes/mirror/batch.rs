@@ -1,10 +1,9 @@
-//! Changes that a mirror or a restore writes in one commit.
+//! Changes that a mirror means to write in one commit, together with their position.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
-use crate::ext::expiry::Ttls;
-use crate::{Bytes, Key, Limits, TxnOp};
+use crate::ext::writer::Value;
+use crate::{Key, Limits};
 
 /// The maximum number of writes in a commit, unless the store's limit is lower. After a crash, at most this many are
 /// repeated.
@@ -26,8 +25,6 @@ pub(super) struct Room {
     domain: usize,
     /// How often a commit names each key: once in its write, and perhaps once in a condition.
     mentions: usize,
-    /// Whether a commit may be as large as the store allows, rather than at most [`OPS`] and [`BYTES`].
-    is_unbounded: bool,
 }
 
 impl Room {
@@ -35,19 +32,13 @@ impl Room {
     /// is the position's key.
     pub(super) fn new(limits: &Limits, domain: &str, guards: [&Key; 2], note: &Key) -> Self {
         let taken = guards.iter().map(|key| key.len()).sum::<usize>() + note.len();
-        let all = Self::without_position(limits, domain);
-        Self { ops: all.ops.saturating_sub(guards.len() + 1).max(1), bytes: all.bytes.saturating_sub(taken), ..all }
-    }
-
-    /// Computes the capacity of a commit that has nothing but changes.
-    pub(super) fn without_position(limits: &Limits, domain: &str) -> Self {
-        let bytes = limits.batch_bytes.saturating_sub(POSITION);
-        Self { ops: limits.batch_ops, bytes, position: 0, domain: domain.len() + 1, mentions: 1, is_unbounded: false }
-    }
-
-    /// Lets a commit be as large as the store allows.
-    pub(super) const fn unbounded(self) -> Self {
-        Self { is_unbounded: true, ..self }
+        Self {
+            ops: limits.batch_ops.saturating_sub(guards.len() + 1).max(1),
+            bytes: limits.batch_bytes.saturating_sub(POSITION + taken),
+            position: 0,
+            domain: domain.len() + 1,
+            mentions: 1,
+        }
     }
 
     /// Leaves room for a condition on each changed key.
@@ -55,33 +46,29 @@ impl Room {
         Self { mentions: 2, ..self }
     }
 
-    fn bytes_of(&self, key: &str, value: Option<&Bytes>) -> usize {
-        self.mentions * (self.domain + key.len()) + value.map_or(0, Bytes::len)
+    fn bytes_of(&self, key: &str, value: Option<&Value>) -> usize {
+        self.mentions * (self.domain + key.len()) + value.map_or(0, |value| value.bytes.len())
     }
 
     /// Returns whether so many changes fit. `longest` is the length of their longest key.
     fn fits(&self, changes: usize, bytes: usize, longest: usize) -> bool {
         let free = self.bytes.saturating_sub(self.position);
-        let free = if changes == 1 || self.is_unbounded { free } else { free.min(BYTES) };
-        let most = if self.is_unbounded { usize::MAX } else { OPS };
-        changes <= (self.ops / self.mentions).clamp(1, most) && bytes + 6 * longest <= free
+        let free = if changes == 1 { free } else { free.min(BYTES) };
+        changes <= (self.ops / self.mentions).clamp(1, OPS) && bytes + 6 * longest <= free
     }
 }
 
 /// Keys with their new values. `None` deletes a key. Each key occurs once.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Batch {
-    changes: BTreeMap<String, Option<Bytes>>,
-    /// The TTLs of the keys that expire. Only [`Batch::push`] sets them.
-    ttls: BTreeMap<String, Duration>,
-    leases: Ttls,
+    changes: BTreeMap<String, Option<Value>>,
     bytes: usize,
     /// The length of the longest key. The position may store that key as JSON, where a control character takes six bytes.
     longest: usize,
 }
 
 impl Batch {
-    pub(super) fn of(key: String, value: Option<Bytes>, room: &Room) -> Self {
+    pub(super) fn of(key: String, value: Option<Value>, room: &Room) -> Self {
         let mut batch = Self::default();
         batch.set(key, value, room);
         batch
@@ -97,24 +84,12 @@ impl Batch {
     }
 
     /// Adds a change, replacing any earlier change to the same key.
-    pub(super) fn set(&mut self, key: String, value: Option<Bytes>, room: &Room) {
+    pub(super) fn set(&mut self, key: String, value: Option<Value>, room: &Room) {
         self.bytes += room.bytes_of(&key, value.as_ref());
         self.longest = self.longest.max(key.len());
         if let Some(Some(old)) = self.changes.insert(key, value) {
-            self.bytes = self.bytes.saturating_sub(old.len());
+            self.bytes = self.bytes.saturating_sub(old.bytes.len());
         }
-    }
-
-    /// Adds a change to a new key if the batch is empty or has room for it, and returns whether it did.
-    pub(super) fn push(&mut self, key: &str, value: Option<&Bytes>, ttl: Option<Duration>, room: &Room) -> bool {
-        let bytes = self.bytes + room.bytes_of(key, value);
-        let fits = self.is_empty() || room.fits(self.changes.len() + 1, bytes, self.longest.max(key.len()));
-        if !fits || !self.leases.admit(ttl) {
-            return false;
-        }
-        self.set(key.to_owned(), value.cloned(), room);
-        self.ttls.extend(ttl.map(|ttl| (key.to_owned(), ttl)));
-        true
     }
 
     /// Adds the newer changes in `more` if this batch is empty or both fit in one commit. Otherwise, returns `more` as
@@ -154,24 +129,18 @@ impl Batch {
         self.changes.remove(key);
     }
 
-    pub(super) fn into_changes(self) -> impl Iterator<Item = (String, Option<Bytes>)> {
+    pub(super) fn into_changes(self) -> impl Iterator<Item = (String, Option<Value>)> {
         self.changes.into_iter()
     }
 
-    pub(super) fn ops(&self) -> Vec<TxnOp> {
-        let op = |(key, value): (&String, &Option<Bytes>)| match value {
-            Some(value) => {
-                TxnOp::Put { key: key.clone(), value: value.clone(), ttl: self.ttls.get(key).copied(), lease: None }
-            }
-            None => TxnOp::Delete { key: key.clone() },
-        };
-        self.changes.iter().map(op).collect()
+    pub(super) const fn changes(&self) -> &BTreeMap<String, Option<Value>> {
+        &self.changes
     }
 
     /// Returns the number of written keys, the number of deleted keys, and the bytes of the written ones.
     pub(super) fn counts(&self) -> (u64, u64, u64) {
         self.changes.iter().fold((0, 0, 0), |(written, deleted, bytes), (key, value)| match value {
-            Some(value) => (written + 1, deleted, bytes + (key.len() + value.len()) as u64),
+            Some(value) => (written + 1, deleted, bytes + (key.len() + value.bytes.len()) as u64),
             None => (written, deleted + 1, bytes),
         })
     }
@@ -182,12 +151,12 @@ mod tests {
     use super::*;
 
     fn room(ops: usize, bytes: usize) -> Room {
-        Room { ops, bytes, position: 0, domain: 0, mentions: 1, is_unbounded: false }
+        Room { ops, bytes, position: 0, domain: 0, mentions: 1 }
     }
 
     fn batch(keys: &[&str], room: &Room) -> Batch {
         let mut batch = Batch::default();
-        keys.iter().for_each(|key| batch.set((*key).to_owned(), Some(Bytes::from_static(b"12345678")), room));
+        keys.iter().for_each(|key| batch.set((*key).to_owned(), Some(Value::permanent("12345678".into())), room));
         batch
     }
 
@@ -196,14 +165,14 @@ mod tests {
         let room = room(3, 100);
         assert_eq!(batch(&["a", "b", "c"], &room).parts(&room).len(), 1);
         let parts = batch(&["a", "b", "c", "d", "e", "f", "g"], &room).parts(&room);
-        assert_eq!(parts.iter().map(|part| part.ops().len()).collect::<Vec<_>>(), [3, 3, 1]);
+        assert_eq!(parts.iter().map(|part| part.changes.len()).collect::<Vec<_>>(), [3, 3, 1]);
         assert!(parts.iter().all(|part| part.fits(&room)));
         // A change that is too long for any commit stands alone.
         let mut long = batch(&["a", "c"], &room);
-        long.set("b".to_owned(), Some(Bytes::from(vec![0; 300])), &room);
+        long.set("b".to_owned(), Some(Value::permanent(vec![0; 300].into())), &room);
         let parts = long.parts(&room);
         assert_eq!(parts.iter().map(|part| part.fits(&room)).collect::<Vec<_>>(), [true, false, true]);
-        assert_eq!(parts[1].ops().iter().map(TxnOp::key).collect::<Vec<_>>(), ["b"]);
+        assert_eq!(parts[1].changes.keys().collect::<Vec<_>>(), ["b"]);
     }
 
     #[test]
@@ -213,6 +182,6 @@ mod tests {
         first.merge(Batch::of("a".to_owned(), None, &room), &room).unwrap();
         assert_eq!(first.counts(), (1, 1, 9));
         let refused = first.merge(batch(&["x", "y"], &room), &room).unwrap_err();
-        assert_eq!((refused.ops().len(), first.ops().len()), (2, 2));
+        assert_eq!((refused.changes.len(), first.changes.len()), (2, 2));
     }
 }
