@@ -3,10 +3,10 @@
 use std::error::Error as _;
 use std::io;
 
-use kvdb::{Capabilities, Error, ErrorKind, Operation, Retry};
+use kvdb::{Capabilities, Error, ErrorKind, Operation, Refusal, Retry};
 use serde_json::{Value, json};
 
-use crate::key;
+use crate::{advice, key};
 
 /// The library's advice for Rust programs, each with its counterpart for the CLI.
 const ADVICE: &[[&str; 2]] = &[
@@ -174,6 +174,16 @@ pub(crate) fn error_json(kind: &str, message: &str, key: Option<&str>, retry: Re
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
+        if let Some(advice) = error.refusal().and_then(advice::for_refusal) {
+            let message = format!("{}; {advice}", error.reason());
+            return match error.refusal() {
+                // The description of this kind, "directory not empty", would contradict the message.
+                Some(Refusal::InUse | Refusal::LeasedKeys(_) | Refusal::IrreversibleLeases(_)) => {
+                    Self::Refused { kind: "NotEmpty", message }
+                }
+                _ => Self::with_message(&error, message),
+            };
+        }
         // The library names the missing capability. A user needs to know which store to use instead.
         let message = match (error.kind(), error.backend()) {
             // A connect error is caused by an option, not by the command.

@@ -3,7 +3,9 @@
 use std::borrow::Cow;
 use std::convert::Infallible;
 
-use kvdb::key_text;
+use kvdb::{Handle, Kvdb as _, key_text};
+
+use crate::failure::Failure;
 
 /// A key as every command prints it, in JSON too.
 pub(crate) fn shown(key: &str) -> Cow<'_, str> {
@@ -19,6 +21,24 @@ pub(crate) fn short(key: &str) -> String {
 #[allow(clippy::unnecessary_wraps, reason = "the argument parser expects a result")]
 pub(crate) fn parse(text: &str) -> Result<String, Infallible> {
     Ok(key_text::unescape(text).into_owned())
+}
+
+/// Like [`parse`], for an argument that selects the keys to change. If it is empty, a variable is probably unset.
+pub(crate) fn parse_non_empty(text: &str) -> Result<String, &'static str> {
+    match text {
+        "" => Err("it is empty; to select the whole domain, leave the option out"),
+        text => Ok(key_text::unescape(text).into_owned()),
+    }
+}
+
+/// Fails if `trim_slashes` turns this directory into the whole domain, as it does with "$UNSET/".
+pub(crate) fn require_directory(kv: &Handle, name: &str) -> Result<(), Failure> {
+    if kv.info().stored_name(name).is_empty() {
+        let message =
+            format!("with `trim_slashes`, `{name}` is the whole domain; to select that, leave the option out");
+        return Err(Failure::Usage(message));
+    }
+    Ok(())
 }
 
 /// The prefix of all keys below a directory: its name and a slash, or nothing for the whole domain.

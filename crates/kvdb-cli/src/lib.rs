@@ -5,6 +5,7 @@
 //! [`run`] is the whole command. `cli` describes its arguments and `commands` has one file per command: start there to
 //! add one. The other modules are what commands share.
 
+mod advice;
 mod arguments;
 mod child;
 mod cli;

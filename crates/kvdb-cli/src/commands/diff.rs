@@ -1,8 +1,9 @@
+use std::collections::HashSet;
 use std::path::Path;
 
 use clap::Args;
-use indicatif::ProgressBar;
 use kvdb::StoreUri;
+use kvdb::backend::details;
 use kvdb::prelude::*;
 use kvdb::recipes::{Diff as Comparison, Difference, Dump};
 use serde_json::{Value, json};
@@ -67,7 +68,7 @@ impl Run for Diff {
         let stores = TwoStores::new(first.uri, second.uri)?;
         let foreign_in_first = ForeignData::at(&context, &stores.first)?;
         let foreign_in_second = ForeignData::at(&context, &stores.second)?;
-        let diff = async |left: &Handle, right: &Handle, out| {
+        let diff = async |left: &Handle, right: &Handle, out: Output| {
             first.load(left).await?;
             second.load(right).await?;
             foreign_in_first.check_directory(left, &self.prefix).await?;
@@ -79,7 +80,13 @@ impl Run for Diff {
                 let counter = progress.clone();
                 let mut comparison =
                     Comparison::new(left, right, directory)?.on_progress(move |keys| counter.inc(keys));
-                is_same &= self.diff(&mut comparison, &progress, out).await?;
+                while let Some(difference) = comparison.next().await? {
+                    let key = difference.key();
+                    if first.describes(key) && second.describes(key) && !is_unlisted(&difference, left, right).await {
+                        is_same = false;
+                        progress.suspend(|| out.print(|| self.json(&difference), || self.line(&difference, out)))?;
+                    }
+                }
                 compared += comparison.compared();
             }
             if compared == 0 {
@@ -97,6 +104,8 @@ impl Run for Diff {
 struct Operand<'a> {
     uri: &'a str,
     snapshot: Option<Dump>,
+    /// The only keys that the snapshot describes, if it is the safety copy of a restore.
+    keys: Option<HashSet<String>>,
 }
 
 impl<'a> Operand<'a> {
@@ -105,14 +114,22 @@ impl<'a> Operand<'a> {
         let is_file =
             argument == "-" || (StoreUri::parse(argument).is_err() && (path.exists() || !argument.contains(':')));
         if !is_file {
-            return Ok(Self { uri: argument, snapshot: None });
+            return Ok(Self { uri: argument, snapshot: None, keys: None });
         }
-        Ok(Self { uri: SCRATCH_STORE, snapshot: Some(read_snapshot(path, Limits::default(), "compare")?) })
+        let mut snapshot = read_snapshot(path, Limits::default(), "compare")?;
+        let keys = snapshot.keys.take().map(HashSet::from_iter);
+        Ok(Self { uri: SCRATCH_STORE, snapshot: Some(snapshot), keys })
+    }
+
+    fn describes(&self, key: &str) -> bool {
+        self.keys.as_ref().is_none_or(|keys| keys.contains(key))
     }
 
     /// Returns the parts of the directories that this side knows.
     fn narrow(&self, directories: Vec<String>) -> Result<Vec<String>, Failure> {
-        let Some(known) = self.snapshot.as_ref().and_then(|dump| dump.directories.as_ref()) else {
+        let Some(known) =
+            self.snapshot.as_ref().and_then(|dump| dump.directories.as_ref()).filter(|_| self.keys.is_none())
+        else {
             return Ok(directories);
         };
         let mut shared = Vec::new();
@@ -141,22 +158,18 @@ impl<'a> Operand<'a> {
     }
 }
 
-impl Diff {
-    /// Prints the differences. Returns whether there were none.
-    async fn diff(
-        &self,
-        comparison: &mut Comparison<'_>,
-        progress: &ProgressBar,
-        out: Output,
-    ) -> Result<bool, Failure> {
-        let mut same = true;
-        while let Some(difference) = comparison.next().await? {
-            same = false;
-            progress.suspend(|| out.print(|| self.json(&difference), || self.line(&difference, out)))?;
-        }
-        Ok(same)
-    }
+/// Returns whether the side that seems to lack a key has it as an empty znode that lists omit.
+async fn is_unlisted(difference: &Difference, left: &Handle, right: &Handle) -> bool {
+    let (pair, other) = match difference {
+        Difference::OnlyLeft(pair) => (pair, right),
+        Difference::OnlyRight(pair) => (pair, left),
+        Difference::Changed { .. } => return false,
+    };
+    let may_be = pair.value.is_empty() && other.info().has_detail(details::KEYS_FORM_TREE);
+    may_be && other.get(&pair.key).await.ok().flatten().is_some_and(|found| found.value.is_empty())
+}
 
+impl Diff {
     fn line(&self, difference: &Difference, out: Output) -> String {
         let key = key::shown(difference.key());
         let (sign, color, values) = match difference {

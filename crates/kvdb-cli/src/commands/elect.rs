@@ -78,7 +78,7 @@ impl Run for Elect {
 
     async fn run(self, context: Context) -> Result<(), Failure> {
         if !self.command.is_empty() {
-            context.require_store()?;
+            context.require_store("a lock in a new file would exclude nobody")?;
         }
         if self.command.is_empty() {
             let limit = outage::start_limit(&context);

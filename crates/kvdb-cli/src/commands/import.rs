@@ -68,8 +68,8 @@ pub(crate) struct Import {
     #[arg(long, value_name = "MB", value_parser = RangedU64ValueParser::<usize>::new().range(1..))]
     max_size: Option<usize>,
     /// Write all keys below this directory of the store
-    #[arg(long, value_name = "PREFIX", default_value = "", hide_default_value = true, value_parser = key::parse)]
-    under: String,
+    #[arg(long, value_name = "PREFIX", value_parser = key::parse_non_empty)]
+    under: Option<String>,
     /// Accept an empty file
     #[arg(long)]
     allow_empty: bool,
@@ -203,7 +203,11 @@ impl Import {
 
     /// Sorts the items by their keys in the store, and reports those that cannot be keys.
     fn check_names(&self, mut read: Spool, bad: Vec<BadName>, kv: &Handle, out: Output) -> Result<Plan, Failure> {
-        let (mut items, under) = (Spool::sorted(), key::directory(&self.under));
+        if let Some(under) = &self.under {
+            key::require_directory(kv, under)?;
+        }
+        let under = key::directory(self.under.as_deref().unwrap_or_default());
+        let mut items = Spool::sorted();
         let info = kv.info();
         let limits = &kv.limits();
         let mut expired = 0;

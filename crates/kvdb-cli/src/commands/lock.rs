@@ -117,7 +117,7 @@ impl Run for Lock {
     }
 
     async fn run(self, context: Context) -> Result<(), Failure> {
-        context.require_store()?;
+        context.require_store("a lock in a new file would exclude nobody")?;
         let mut signals = Signals::for_job()?;
         let started = Instant::now();
         let in_uri = store::parse(context.uri())?.option("lock_wait").and_then(|text| arguments::duration(text).ok());

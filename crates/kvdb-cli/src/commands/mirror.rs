@@ -63,8 +63,8 @@ pub(crate) struct Mirror {
     #[arg(value_name = "TO")]
     to: String,
     /// Only the keys below this directory
-    #[arg(long, value_name = "PREFIX", default_value = "", hide_default_value = true, value_parser = key::parse)]
-    prefix: String,
+    #[arg(long, value_name = "PREFIX", value_parser = key::parse_non_empty)]
+    prefix: Option<String>,
     /// Exit when TO is a copy of FROM
     #[arg(long)]
     once: bool,
@@ -88,27 +88,6 @@ pub(crate) struct Mirror {
     /// How long to wait for another mirror to end [default: a little longer than its TTL]
     #[arg(long, value_name = "DURATION", value_parser = arguments::duration)]
     wait: Option<Duration>,
-}
-
-/// Rewrites the error's advice to name CLI flags instead of the library's methods.
-fn advise(error: Error) -> Failure {
-    let mut message = error.message().to_owned();
-    for (method, flag) in [
-        ("`preview()`", "--dry-run"),
-        ("`compare()`", "--compare"),
-        ("`delete()`", "--delete"),
-        ("`skip_leased()`", "--skip-leased"),
-        ("`make_permanent()`", "--make-permanent"),
-    ] {
-        message = message.replace(method, flag);
-    }
-    if message != error.message() {
-        Failure::with_message(&error, message)
-    } else if error == ErrorKind::NotEmpty {
-        Failure::with_hint(&error, "add --delete to do it, or --dry-run to see the keys")
-    } else {
-        Failure::Store(error)
-    }
 }
 
 impl Run for Mirror {
@@ -137,15 +116,18 @@ impl Run for Mirror {
         }
         let foreign = ForeignData::at(&context, &stores.first)?;
         let mirror = async |from: &Handle, to: &Handle, out| {
-            foreign.check_directory(from, &self.prefix).await?;
+            if let Some(prefix) = &self.prefix {
+                key::require_directory(from, prefix)?;
+            }
+            foreign.check_directory(from, self.prefix()).await?;
             if self.dry_run {
-                empty_directory::explain_key(&context, from, &self.prefix, USE_GET).await;
+                empty_directory::explain_key(&context, from, self.prefix(), USE_GET).await;
                 return self.dry_run(from, to, out).await;
             }
-            if self.delete && !self.whole_store && to.info().stored_name(&self.prefix).is_empty() {
+            if self.delete && !self.whole_store && to.info().stored_name(self.prefix()).is_empty() {
                 require_domain(to, "delete")?;
             }
-            let explain = async { empty_directory::explain(&context, &[from], &self.prefix, USE_GET).await };
+            let explain = async { empty_directory::explain(&context, &[from], self.prefix(), USE_GET).await };
             self.mirror(from, to, out, explain).await
         };
         context.with_two_stores(&stores, mirror).await
@@ -153,6 +135,10 @@ impl Run for Mirror {
 }
 
 impl Mirror {
+    fn prefix(&self) -> &str {
+        self.prefix.as_deref().unwrap_or_default()
+    }
+
     /// Runs the mirror, and `if_empty` once a comparison has counted no keys in the source.
     async fn mirror(&self, from: &Handle, to: &Handle, out: Output, if_empty: impl Future) -> Result<(), Failure> {
         let mut if_empty = Some(if_empty);
@@ -188,7 +174,6 @@ impl Mirror {
             self.report_leased(report.last.leased);
         }
         match ended {
-            Ok(Err(Failure::Store(error))) => Err(advise(error)),
             Ok(ended) => report.end("done", &ended?, out),
             Err(signal) => {
                 report.end("interrupted", &report.last, out)?;
@@ -211,7 +196,7 @@ impl Mirror {
 
     async fn dry_run(&self, from: &Handle, to: &Handle, out: Output) -> Result<(), Failure> {
         let mirror = self.recipe(from, to);
-        let mut changes = mirror.preview().await.map_err(advise)?;
+        let mut changes = mirror.preview().await?;
         let mut dry_run = DryRun::new(out);
         while let Some(change) = changes.next().await? {
             dry_run.change(change.action, &change.key)?;
@@ -220,7 +205,7 @@ impl Mirror {
     }
 
     fn recipe(&self, from: &Handle, to: &Handle) -> Recipe {
-        let mut recipe = Recipe::new(from, to).prefix(&self.prefix).id(this_process());
+        let mut recipe = Recipe::new(from, to).prefix(self.prefix()).id(this_process());
         if self.once {
             recipe = recipe.once();
         }

@@ -1,3 +1,4 @@
+mod report;
 mod undo;
 
 use std::path::PathBuf;
@@ -8,18 +9,18 @@ use indicatif::ProgressBar;
 use kvdb::DamagedStore;
 use kvdb::prelude::*;
 use kvdb::recipes::{Dump, Restore as Recipe, RestorePlan, Restored};
-use serde_json::json;
 
-use self::undo::SafetyCopies;
+use self::report::{Destination, LeftAlone};
+use self::undo::{SafetyCopies, SafetyCopy};
 use super::Run;
-use crate::dry_run::{Change, DryRun};
+use crate::dry_run::DryRun;
 use crate::failure::Failure;
 use crate::files::LeasedFlags;
 use crate::formats::{Limits, read_snapshot};
 use crate::key;
-use crate::output::{Output, count_keys, note};
+use crate::output::note;
 use crate::signals::Signals;
-use crate::store::{Context, MissingFile, describe};
+use crate::store::{Context, MissingFile};
 use crate::terminal::{confirm, ticking};
 
 /// Return the keys to their state in a snapshot
@@ -29,23 +30,30 @@ Examples:
   kvdb restore backup.json --dry-run          list what would change
   kvdb restore backup.json                    ask, and then restore
   kvdb restore backup.json --prefix config    only the keys below config/
+  kvdb restore backup.json --key config/db    only this key
   kvdb snapshot --at 41 | kvdb restore - --yes
 
-The command checks the whole file, saves the present keys in a new file, and writes only the differences. It prints the \
-command that undoes the restore, and exits with 0 once it has verified the result. If it is interrupted, run it again.
+The command checks the whole file, saves the keys that it is going to change in a new file, and writes only the differences. It \
+prints the command that undoes the restore. Exit code 0 means that every selected key equals the snapshot, except those that \
+you chose to leave out. If the command is interrupted, run it again.
 
-It changes only the directories that the snapshot was taken of. It leaves locks alone, and any key that has a lease or a \
-TTL now. A key that had one in the snapshot gets the time that it has left.
+It changes only the directories that the snapshot was taken of, and leaves locks alone. A key that had a lease or a TTL in the \
+snapshot gets the time that it has left. If a key that has one now differs from the snapshot, a running process may own it, so \
+nothing is written without --skip-leased, --live or --overwrite-leased.
 
 A snapshot of version 1 does not say what it covers, so no key is deleted without --prefix or --whole-domain.")]
+#[command(mut_arg("skip_leased", |flag| flag.help("Leave alone the keys that have a lease or a TTL, now or in the snapshot")))]
 pub(crate) struct Restore {
     /// The file of `kvdb snapshot`, or `-` for stdin
     file: PathBuf,
     /// Only the keys below this directory; can be repeated
-    #[arg(long, value_name = "PREFIX", value_parser = key::parse)]
+    #[arg(long, value_name = "PREFIX", value_parser = key::parse_non_empty)]
     prefix: Vec<String>,
+    /// Only this key; can be repeated
+    #[arg(long, value_parser = key::parse_non_empty)]
+    key: Vec<String>,
     /// Take a snapshot of version 1 to have all keys of the domain
-    #[arg(long, conflicts_with = "prefix")]
+    #[arg(long, conflicts_with_all = ["prefix", "key"])]
     whole_domain: bool,
     /// Accept a snapshot that was taken of this other domain
     #[arg(long, value_name = "DOMAIN")]
@@ -53,7 +61,7 @@ pub(crate) struct Restore {
     /// Allow changes to every domain of the store
     #[arg(long)]
     whole_store: bool,
-    /// Restore although there are lock holders or workers; keys that they change meanwhile keep their changes
+    /// Restore although there are lock holders or workers; leased keys and keys that change in the meantime are left alone
     #[arg(long)]
     live: bool,
     /// If the store is damaged, set all of it aside and restore into a new one
@@ -61,6 +69,9 @@ pub(crate) struct Restore {
     replace_store: bool,
     #[command(flatten)]
     leased: LeasedFlags,
+    /// Also overwrite and delete keys that have a lease or a TTL now, except for locks
+    #[arg(long, conflicts_with_all = ["live", "skip_leased"])]
+    overwrite_leased: bool,
     /// Where to save the keys that are replaced
     #[arg(long, value_name = "DIRECTORY", default_value = ".")]
     save_in: PathBuf,
@@ -82,14 +93,16 @@ impl Run for Restore {
     }
 
     async fn run(self, mut context: Context) -> Result<(), Failure> {
+        context.require_store("a restore into a new file would not reach your keys")?;
         let dump = read_snapshot(&self.file, Limits { megabytes: self.max_size }, "restore")?;
         let copies = SafetyCopies::new(&self, &context, &dump)?;
         let damaged = if self.replace_store { find_damage(&context, &copies).await? } else { None };
         let mut is_confirmed = false;
         if damaged.is_some() || context.is_missing_file() {
             let empty = context.open_empty_like(context.uri()).await?;
-            let restore = self.recipe(&empty, dump.clone(), &ProgressBar::hidden());
-            if !self.approve(&restore.preview().await.map_err(advise)?, &context, &empty, damaged.as_ref())? {
+            let restore = self.recipe(&empty, dump.clone(), &ProgressBar::hidden())?;
+            let destination = Destination::of(&context, &empty)?;
+            if !self.approve(&restore.preview().await?, &context, &destination, &copies, damaged.as_ref())? {
                 return Ok(());
             }
             is_confirmed = true;
@@ -105,27 +118,46 @@ impl Run for Restore {
         }
         let restore = async |kv: &Handle, out| {
             let progress = ticking("keys");
-            let restore = self.recipe(kv, dump, &progress);
-            let plan = restore.preview().await.map_err(advise)?;
-            let is_approved = progress.suspend(|| {
-                if is_confirmed { self.check(&plan).map(|()| true) } else { self.approve(&plan, &context, kv, None) }
-            })?;
-            if !is_approved {
+            let restore = self.recipe(kv, dump, &progress)?;
+            let destination = Destination::of(&context, kv)?;
+            let mut plan = restore.preview().await?;
+            if is_confirmed {
+                plan.check()?;
+            } else if !progress.suspend(|| self.approve(&plan, &context, &destination, &copies, None))? {
                 return Ok(());
             }
             // Signals are caught only from here on, so that Ctrl-C ends the question.
-            Signals::listen()?.interrupt(write(plan, &copies, &progress, out)).await
+            let mut signals = Signals::listen()?;
+            let left_alone = LeftAlone::of(&plan);
+            let copy = copies.save(&mut plan)?;
+            if let Some(copy) = &copy {
+                // Say this now, because the restore may not get to its end.
+                progress.suspend(|| note(&copy.note()));
+            }
+            progress.set_position(0);
+            let restored = signals.interrupt(async { Ok(plan.run().await?) }).await;
+            let has_written = progress.position() > 0;
+            progress.finish_and_clear();
+            let restored = conclude(restored, has_written, &copies, copy.as_ref())?;
+            destination.print_result(&restored, &left_alone, copy.as_ref().map(|copy| copy.undo.as_str()), out)
         };
         context.with_store(restore).await
     }
 }
 
 impl Restore {
-    fn recipe(&self, kv: &Handle, dump: Dump, progress: &ProgressBar) -> Recipe {
+    fn recipe(&self, kv: &Handle, dump: Dump, progress: &ProgressBar) -> Result<Recipe, Failure> {
         let progress = progress.clone();
         let mut recipe = Recipe::new(kv, dump).leased(self.leased.choice()).on_progress(move |keys| progress.inc(keys));
-        for directory in self.prefix.iter().map(String::as_str).chain(self.whole_domain.then_some("")) {
+        for directory in &self.prefix {
+            key::require_directory(kv, directory)?;
             recipe = recipe.directory(directory);
+        }
+        for key in &self.key {
+            recipe = recipe.key(key);
+        }
+        if self.whole_domain {
+            recipe = recipe.directory("");
         }
         if let Some(domain) = &self.from_domain {
             recipe = recipe.from_domain(domain);
@@ -133,62 +165,45 @@ impl Restore {
         if self.whole_store {
             recipe = recipe.whole_store();
         }
-        if self.live { recipe.live() } else { recipe }
+        if self.overwrite_leased {
+            recipe = recipe.overwrite_leased();
+        }
+        Ok(if self.live { recipe.live() } else { recipe })
     }
 
-    /// Names the keys that the restore leaves alone, and fails if it may not run now.
-    fn check(&self, plan: &RestorePlan<'_>) -> Result<(), Failure> {
+    /// Prints a dry run, or asks the user. Returns whether to continue. Both fail if the restore would be refused.
+    fn approve(
+        &self,
+        plan: &RestorePlan<'_>,
+        context: &Context,
+        destination: &Destination,
+        copies: &SafetyCopies,
+        damaged: Option<&DamagedStore>,
+    ) -> Result<bool, Failure> {
+        const REPLACING: &str = "set the damaged store aside, with the keys and locks of every domain";
+        if let Some(damaged) = damaged {
+            note(&format!("{}; --replace-store is going to {REPLACING}", damaged.error().message()));
+        }
         if !plan.deletes_other_keys() {
             note(
                 "the snapshot is not known to be complete, so other keys stay; --whole-domain or --prefix deletes them",
             );
         }
-        note_keys("a lease or a TTL now, and will not be changed", plan.spared());
-        note_keys(
-            "a lease or a TTL that cannot be restored, and will be left out without --make-permanent",
-            plan.left_out(),
-        );
-        note_keys("no TTL now and will get one, so `kvdb del` must come before an undo", plan.made_to_expire());
-        match plan.check_idle() {
-            Err(error) if self.dry_run => note(&advise(error).message().unwrap_or_default()),
-            idle => idle.map_err(advise)?,
-        }
-        Ok(())
-    }
-
-    /// Prints a dry run, or asks the user. Returns whether to go on.
-    fn approve(
-        &self,
-        plan: &RestorePlan<'_>,
-        context: &Context,
-        kv: &Handle,
-        damaged: Option<&DamagedStore>,
-    ) -> Result<bool, Failure> {
-        let replacing = damaged.map(|_| "set the damaged store aside, with the keys and locks of every domain");
-        if let (Some(damaged), Some(replacing)) = (damaged, replacing) {
-            note(&format!("{}; --replace-store is going to {replacing}", damaged.error().message()));
-        }
-        self.check(plan)?;
+        LeftAlone::of(plan).note();
         if self.dry_run {
             let mut dry_run = DryRun::new(context.out);
             plan.changes().try_for_each(|(change, key)| dry_run.change(change, key))?;
-            return dry_run.finish().map(|()| false);
+            dry_run.finish()?;
         }
-        if !self.yes && (plan.changes().len() > 0 || damaged.is_some()) {
-            let count = |kind| plan.changes().filter(|(change, _)| *change == kind).count() as u64;
-            let domain = kv.info().domain;
-            let domain = if domain.is_empty() { String::new() } else { format!(" in the domain `{domain}`") };
-            let action = format!(
-                "{}create {}, overwrite {} and delete {}{domain} on {}",
-                replacing.map(|replacing| format!("{replacing}, and then ")).unwrap_or_default(),
-                count_keys(count(Change::Create)),
-                count(Change::Overwrite),
-                count(Change::Delete),
-                describe(context.uri())
-            );
-            confirm(&action, "add --yes to do it, or --dry-run to see the keys")?;
+        plan.check()?;
+        if plan.changes().len() > 0 || damaged.is_some() {
+            copies.check_directory()?;
+            if !self.yes && !self.dry_run {
+                let first = damaged.map(|_| format!("{REPLACING}, and then ")).unwrap_or_default();
+                confirm(&(first + &destination.describe(plan)), "add --yes to do it, or --dry-run to see the keys")?;
+            }
         }
-        Ok(true)
+        Ok(!self.dry_run)
     }
 }
 
@@ -203,56 +218,22 @@ async fn find_damage(context: &Context, copies: &SafetyCopies) -> Result<Option<
     Ok(damaged)
 }
 
-async fn write(
-    plan: RestorePlan<'_>,
+/// Updates the markers once a restore has ended, and tells the user if it has ended halfway.
+fn conclude(
+    outcome: Result<Restored, Failure>,
+    has_written: bool,
     copies: &SafetyCopies,
-    progress: &ProgressBar,
-    out: Output,
-) -> Result<(), Failure> {
-    if plan.changes().len() > 0 {
-        let saved = copies.save(&plan)?;
-        // Say this now, because the restore may not get to its end.
-        progress.suspend(|| note(&saved));
+    copy: Option<&SafetyCopy>,
+) -> Result<Restored, Failure> {
+    let Err(failure) = &outcome else { return copies.finish().and(outcome) };
+    let is_unchanged = !has_written && matches!(failure, Failure::Store(error) if error.retry() != Retry::Ambiguous);
+    if let Some(copy) = copy.filter(|_| is_unchanged) {
+        copies.withdraw(copy)?;
+    } else if !is_unchanged {
+        let cause = if matches!(failure, Failure::Exit(_)) { "interrupted" } else { "stopped" };
+        let state = if has_written { "is" } else { "may be" };
+        let undo = copy.map(|copy| format!(", or undo it with: {}", copy.undo)).unwrap_or_default();
+        note(&format!("{cause}: the domain {state} half restored; run the same command again to finish it{undo}"));
     }
-    let spared = plan.spared().to_vec();
-    let left_out: Vec<String> = plan.left_out().iter().map(|key| (*key).to_owned()).collect();
-    progress.set_position(0);
-    let restored = plan.run().await;
-    progress.finish_and_clear();
-    let Restored { created, overwritten, deleted, changed_by_others, .. } = restored.map_err(advise)?;
-    note_keys("been changed by others during the restore, and kept those changes", &changed_by_others);
-    let undo = copies.finish()?;
-    let shown = |keys: &[String]| Vec::from_iter(keys.iter().map(|key| key::shown(key).into_owned()));
-    out.print(
-        || {
-            json!({
-                "created": created, "overwritten": overwritten, "deleted": deleted, "undo": undo,
-                "leased": shown(&spared), "left_out": shown(&left_out), "changed_by_others": shown(&changed_by_others),
-            })
-        },
-        || {
-            let undo = undo.as_ref().map(|command| format!("\nto undo it, run: {command}")).unwrap_or_default();
-            format!("restored: created {}, overwrote {overwritten}, deleted {deleted}{undo}", count_keys(created))
-        },
-    )
-}
-
-/// Lists keys that `have` something in common.
-fn note_keys(have: &str, keys: &[impl AsRef<str>]) {
-    /// `--json` prints all of them.
-    const LISTED: usize = 20;
-    if !keys.is_empty() {
-        let verb = if keys.len() == 1 { "has" } else { "have" };
-        let names = key::first_of(keys, LISTED, |key| format!("`{}`", key::short(key.as_ref())));
-        note(&format!("{} {verb} {have}: {names}", count_keys(keys.len() as u64)));
-    }
-}
-
-/// Rewrites the error's advice to name flags instead of the library's methods.
-fn advise(error: Error) -> Failure {
-    let mut message = error.message().replace("`live()`", "--live").replace("`whole_store()`", "--whole-store");
-    if let Some((start, domain)) = message.split_once("`from_domain(") {
-        message = format!("{start}--from-domain {}", undo::quoted(domain.strip_suffix(")`").unwrap_or(domain)));
-    }
-    if message == error.message() { Failure::Store(error) } else { Failure::with_message(&error, message) }
+    outcome
 }

@@ -1,19 +1,23 @@
 //! Saves the keys that a restore replaces, and builds the command that brings them back.
 //!
-//! An interrupted restore has already replaced some keys, so only its own copy can undo it. A hidden *marker* next to the
-//! copies therefore names the first one until the same restore has completed, or has been undone.
+//! An interrupted restore has already replaced some keys, and only its safety copy has their old state. A hidden *marker* next to
+//! the copies therefore names that copy until a restore has completed. The next run carries those keys over into its own copy.
 
-use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::io::BufWriter;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use kvdb::internal::stable_hash;
 use kvdb::recipes::{Dump, RestorePlan};
+use rustix::fs::{Access, access};
+use serde_json::{Value, json};
 
 use super::Restore;
+use crate::advice::quoted;
 use crate::failure::Failure;
 use crate::files::{Staging, cannot_write, shown};
+use crate::formats::{Limits, read_snapshot};
 use crate::store::{Context, parse};
 
 const BUFFER_BYTES: usize = 64 << 10;
@@ -23,19 +27,28 @@ pub(super) struct SafetyCopies {
     marker: PathBuf,
     /// How the names of all markers for this store and domain begin.
     marker_start: String,
-    /// The file, if all of it is being restored. It may itself be the copy that another marker names.
-    restored: Option<PathBuf>,
-    /// The command that restores a copy, without the copy's name.
+    has_selection: bool,
+    is_live: bool,
+    /// The command that restores a copy, without the copy's name and the flags for leased keys.
     command: String,
+}
+
+/// A safety copy that is on disk.
+pub(super) struct SafetyCopy {
+    pub(super) path: PathBuf,
+    /// The command that restores it.
+    pub(super) undo: String,
+    /// The copy of the interrupted run that this one continues.
+    pub(super) earlier: Option<PathBuf>,
 }
 
 impl SafetyCopies {
     pub(super) fn new(restore: &Restore, context: &Context, dump: &Dump) -> Result<Self, Failure> {
         let directory = std::path::absolute(&restore.save_in).map_err(|error| cannot_write(&restore.save_in, error))?;
         let store = parse(context.uri())?.without_secrets().with_absolute_paths().reveal();
-        let hasher = BuildHasherDefault::<DefaultHasher>::default();
-        let marker_start = format!(".kvdb-restore-{:016x}-", hasher.hash_one((&store, &context.domain)));
-        let identity = hasher.hash_one((&restore.prefix, &dump.domain, dump.revision, dump.pairs.len()));
+        let hash = |facts: Value| stable_hash(facts.to_string().as_bytes());
+        let marker_start = format!(".kvdb-restore-{:016x}-", hash(json!([store, context.domain])));
+        let identity = hash(json!([restore.prefix, restore.key, dump.domain, dump.revision, dump.pairs.len()]));
         // KVDB_URL may have a password, which the command must neither show nor lose.
         let is_from_environment = context.store.is_some() && !context.store_is_argument;
         let mut words = vec!["kvdb".to_owned()];
@@ -43,10 +56,20 @@ impl SafetyCopies {
         words.extend(context.domain.iter().map(|domain| format!("--domain {}", quoted(domain))));
         words.push("restore".to_owned());
         words.extend(restore.whole_store.then(|| "--whole-store".to_owned()));
-        words.extend(restore.live.then(|| "--live".to_owned()));
-        let marker = directory.join(format!("{marker_start}{identity:016x}"));
-        let restored = restore.file.canonicalize().ok().filter(|_| restore.prefix.is_empty());
-        Ok(Self { directory, marker, marker_start, restored, command: words.join(" ") })
+        Ok(Self {
+            marker: directory.join(format!("{marker_start}{identity:016x}")),
+            directory,
+            marker_start,
+            has_selection: !restore.prefix.is_empty() || !restore.key.is_empty(),
+            is_live: restore.live,
+            command: words.join(" "),
+        })
+    }
+
+    /// Fails if no copy can be created.
+    pub(super) fn check_directory(&self) -> Result<(), Failure> {
+        let usable = access(self.directory.join("."), Access::WRITE_OK);
+        usable.map_err(|error| with_advice(cannot_write(&self.directory, error.into())))
     }
 
     /// The marker of a restore that has replaced a damaged store.
@@ -54,7 +77,7 @@ impl SafetyCopies {
         self.marker.with_extension("replaced")
     }
 
-    /// Returns whether the same restore was interrupted after it had set a damaged store aside.
+    /// Returns whether this restore, or an interrupted run of it, has set a damaged store aside.
     pub(super) fn has_replaced(&self) -> bool {
         self.replacement_marker().exists()
     }
@@ -67,8 +90,16 @@ impl SafetyCopies {
         remove(&self.replacement_marker())
     }
 
-    /// Writes the keys that the plan has read to a new private file, and syncs it. Returns a note for the user.
-    pub(super) fn save(&self, plan: &RestorePlan<'_>) -> Result<String, Failure> {
+    /// Writes the keys that the plan changes to a new private file, and syncs it. Returns `None` if there is nothing to undo, or if
+    /// the keys from before are in a damaged store, which no restore brings back.
+    pub(super) fn save(&self, plan: &mut RestorePlan<'_>) -> Result<Option<SafetyCopy>, Failure> {
+        let earlier = named_by(&self.marker);
+        if self.has_replaced() || (earlier.is_none() && plan.changes().len() == 0) {
+            return Ok(None);
+        }
+        if let Some(earlier) = &earlier {
+            plan.continue_after(read_snapshot(earlier, Limits { megabytes: Some(usize::MAX) }, "continue after")?);
+        }
         let time = humantime::format_rfc3339_millis(SystemTime::now()).to_string().replace(':', "");
         let path = self.directory.join(format!("before-restore-{time}.json"));
         let mut staging = Staging::new(false);
@@ -76,39 +107,38 @@ impl SafetyCopies {
         plan.save(BufWriter::with_capacity(BUFFER_BYTES, file))
             .map_err(|error| with_advice(cannot_write(&path, error)))?;
         staging.publish(|_| Ok(()))?;
-        let saved = format!("saved the present keys in {}", shown(&path));
-        let undo = self.command_for(&path);
-        Ok(match named_by(&self.marker) {
-            Some(first) => format!(
-                "{saved}; to undo only this run, run: {undo}\nan earlier run was interrupted, and its copy lacks the \
-                 changes since then; to return to that copy, run: {}",
-                self.command_for(&first)
-            ),
-            None => mark(&self.marker, &path).map(|()| format!("{saved}; to undo the restore, run: {undo}"))?,
-        })
+        mark(&self.marker, &path)?;
+        // A live undo would skip the keys that this restore gives a TTL.
+        let flag = if plan.undo_overwrites_leased() {
+            " --overwrite-leased"
+        } else if self.is_live {
+            " --live"
+        } else {
+            ""
+        };
+        let undo = format!("{}{flag} {}", self.command, quoted(&path.to_string_lossy()));
+        Ok(Some(SafetyCopy { path, undo, earlier }))
     }
 
-    /// Removes the markers. Returns the command that undoes the restore, unless it has changed nothing.
-    pub(super) fn finish(&self) -> Result<Option<String>, Failure> {
-        let undo = named_by(&self.marker).map(|first| self.command_for(&first));
-        let markers = [self.marker.clone(), self.replacement_marker()].into_iter().chain(self.undone_markers());
-        for marker in markers.filter(|marker| marker.exists()) {
-            remove(&marker)?;
-        }
-        Ok(undo)
+    /// Forgets the copy of a run that has written nothing, so that the next run doesn't carry its keys over.
+    pub(super) fn withdraw(&self, copy: &SafetyCopy) -> Result<(), Failure> {
+        copy.earlier.as_ref().map_or_else(|| remove(&self.marker), |earlier| mark(&self.marker, earlier))
     }
 
-    /// Returns the markers of the interrupted restores that this one undoes.
-    fn undone_markers(&self) -> impl Iterator<Item = PathBuf> {
-        let directory = self.restored.as_deref().and_then(Path::parent);
-        let entries = directory.and_then(|directory| directory.read_dir().ok()).into_iter().flatten().flatten();
+    /// Removes this restore's markers. Without a selection, it has also superseded or undone any other interrupted restore.
+    pub(super) fn finish(&self) -> Result<(), Failure> {
+        let own = [self.marker.clone(), self.replacement_marker()];
+        let entries = self.directory.read_dir().into_iter().flatten().flatten();
         let markers = entries.filter(|entry| entry.file_name().as_bytes().starts_with(self.marker_start.as_bytes()));
-        let is_undone = |marker: &PathBuf| named_by(marker).and_then(|copy| copy.canonicalize().ok()) == self.restored;
-        markers.map(|entry| entry.path()).filter(is_undone)
+        let mut ended = markers.map(|entry| entry.path()).filter(|marker| !self.has_selection || own.contains(marker));
+        ended.try_for_each(|marker| remove(&marker))
     }
+}
 
-    fn command_for(&self, copy: &Path) -> String {
-        format!("{} {}", self.command, quoted(&copy.to_string_lossy()))
+impl SafetyCopy {
+    pub(super) fn note(&self) -> String {
+        let runs = if self.earlier.is_some() { "this run and the interrupted one" } else { "the restore" };
+        format!("saved the present keys in {}; to undo {runs}, run: {}", shown(&self.path), self.undo)
     }
 }
 
@@ -135,10 +165,4 @@ fn with_advice(failure: Failure) -> Failure {
         }
         failure => failure,
     }
-}
-
-/// Quotes a word for a shell.
-pub(super) fn quoted(word: &str) -> String {
-    // An argument cannot contain the NUL that makes this fail.
-    shlex::try_quote(word).unwrap_or_default().into_owned()
 }

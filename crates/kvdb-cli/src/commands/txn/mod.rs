@@ -48,7 +48,7 @@ Prints SUCCESS or FAILURE for the part that ran, then each result: OK, a key and
 pub(crate) struct Txn {
     #[command(flatten)]
     fenced: Fenced,
-    /// Allow deleting all keys of a server without a domain
+    /// Allow `del` with an empty key, and deleting all keys of a server without a domain
     #[arg(long)]
     whole_store: bool,
 }
@@ -66,6 +66,11 @@ impl Run for Txn {
         // Read the input before opening the store, so that a file store is not locked while the user types.
         let mut txn = if std::io::stdin().is_terminal() { ask() } else { read() }?;
         txn.fence = fence;
+        if !self.whole_store && txn.then.iter().chain(&txn.otherwise).any(deletes_from_empty_key) {
+            let message =
+                "`del` has an empty key, which selects the whole domain; name the keys, or allow it with --whole-store";
+            return Err(Failure::Usage(message.to_owned()));
+        }
         let (then, otherwise) = (txn.then.clone(), txn.otherwise.clone());
         context
             .with_store(async |kv, out| {
@@ -79,9 +84,12 @@ impl Run for Txn {
     }
 }
 
+fn deletes_from_empty_key(op: &TxnOp) -> bool {
+    matches!(op, TxnOp::DeleteAll(_)) && op.key().is_empty()
+}
+
 fn deletes_everything(op: &TxnOp) -> bool {
     match op {
-        TxnOp::DeleteAll(Span::TextPrefix(prefix)) => prefix.is_empty(),
         // "All keys" has many spellings, such as from `\x00` or up to `\xff`.
         TxnOp::DeleteAll(Span::Range(start, end)) => {
             start.as_str() <= "0" && end.as_deref().is_none_or(|end| end >= "z")
