@@ -8,7 +8,7 @@ use crate::ext::writer::Expected;
 pub use crate::monitor::{Monitor, Report};
 use crate::recipes::{Engine, LeasedKeys, Queue};
 use crate::registry::BackendFactory;
-use crate::{Error, ErrorKind, Handle, KvPair, Kvdb, Options, Result, Revision};
+use crate::{Error, ErrorKind, Handle, KvPair, Kvdb, ListOptions, Options, Result, Revision};
 
 /// The engine's random numbers, which the simulator seeds.
 pub mod random {
@@ -18,6 +18,12 @@ pub mod random {
 /// Turns bytes into text.
 pub mod text {
     pub use crate::text::{NotText, decode, is_utf8, preview, without_mark};
+}
+
+/// Returns the options of a list that shows each key which a write would meet, with its flags.
+#[must_use]
+pub fn comparison_options() -> ListOptions {
+    ListOptions { for_backup: true, with_parents: true, ..ListOptions::default() }
 }
 
 /// Returns a hash that is the same in every release.

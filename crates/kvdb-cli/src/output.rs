@@ -198,6 +198,9 @@ pub(crate) fn pair_json(pair: &KvPair) -> Value {
     if let Some(lease) = &pair.lease {
         set("lease", json!(lease.to_string()));
     }
+    if let Some(flags) = pair.flags {
+        set("flags", json!(flags));
+    }
     Value::Object(object)
 }
 

@@ -105,10 +105,10 @@ pub(super) enum Destination {
 }
 
 impl Destination {
-    const fn records_expiry(&self) -> bool {
+    const fn format(&self) -> Option<Format> {
         match self {
-            Self::Stdout(writer) | Self::File(_, writer) => matches!(writer.format, Format::Kvdb | Format::Ls),
-            Self::Directory(_) => false,
+            Self::Stdout(writer) | Self::File(_, writer) => Some(writer.format),
+            Self::Directory(_) => None,
         }
     }
 }
@@ -146,7 +146,8 @@ impl Request {
         let mut source = formats::Export {
             snapshot: &snapshot,
             leased: Leased::new(self.leased),
-            records_expiry: self.destination.records_expiry(),
+            records_expiry: matches!(self.destination.format(), Some(Format::Kvdb | Format::Ls)),
+            is_dump: self.destination.format().is_some_and(|format| !format.is_document()),
             progress: ticking("keys"),
         };
         let written = match &self.destination {

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use clap::Args;
 use clap::builder::RangedU64ValueParser;
 use kvdb::Retry;
+use kvdb::backend::details;
 use kvdb::prelude::*;
 use kvdb::recipes::{LeasedKeys, Lifetime};
 use serde_json::json;
@@ -174,11 +175,11 @@ impl Import {
         };
         let mut leased = Leased::new(self.leased);
         let mut notes = Vec::new();
-        let format = formats::read(&self.path, &options, &mut notes, &mut |key, value, expiry| {
-            if !self.exclude.iter().any(|pattern| pattern.matches_key(&key))
-                && let Some(expiry) = leased.admit(&key, expiry)
+        let format = formats::read(&self.path, &options, &mut notes, &mut |item| {
+            if !self.exclude.iter().any(|pattern| pattern.matches_key(&item.key))
+                && let Some(expiry) = leased.admit(&item.key, item.expiry)
             {
-                items.push(Item::new(key, value, expiry));
+                items.push(Item { expiry, ..item });
             }
         })?;
         self.remark_on_flags(Some(format));
@@ -211,6 +212,8 @@ impl Import {
         let info = kv.info();
         let limits = &kv.limits();
         let mut expired = 0;
+        let mut flagged = 0;
+        let mut first_flagged = None;
         for item in read.items() {
             let item = item?;
             match item.lifetime(kv) {
@@ -221,11 +224,18 @@ impl Import {
                 }
                 Lifetime::Permanent | Lifetime::Ttl(_) => {}
             }
+            if item.flags > Some(0) {
+                flagged += 1;
+                first_flagged.get_or_insert_with(|| key::short(&item.key));
+            }
             items.push(Item { key: info.stored_name(&format!("{under}{}", item.key)).into_owned(), ..item });
         }
         drop(read);
         if expired > 0 {
             note(&format!("left out {} whose lease or TTL has run out, or is about to", count_keys(expired)));
+        }
+        if let Some(first) = first_flagged.filter(|_| !info.has_detail(details::KEY_FLAGS)) {
+            note(&format!("Consul's flags are not kept; they are set on {}, such as `{first}`", count_keys(flagged)));
         }
         let mut skipped = 0;
         let mut report = |BadName { name, error }| {

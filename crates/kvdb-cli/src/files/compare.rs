@@ -5,8 +5,10 @@ use std::ops::Bound;
 use std::vec;
 
 use futures_util::{StreamExt as _, stream};
+use kvdb::backend::details;
+use kvdb::internal::comparison_options;
 use kvdb::prelude::*;
-use kvdb::{Capabilities, ListOptions, Pages, key_text};
+use kvdb::{Capabilities, Pages, key_text};
 
 use super::Item;
 use crate::dry_run::Change;
@@ -59,8 +61,12 @@ pub(crate) async fn compare(
     extent: &Extent,
     mut each: impl FnMut(&Item, Compared<'_>) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
+    let has_flags = kv.info().has_detail(details::KEY_FLAGS);
+    // `consul kv export` shows zero for any key whose flags nobody needs, so zero is no reason to overwrite a key.
+    let sets_flags = |item: &Item| has_flags && item.flags > Some(0);
     let mut report = |item: &Item, found: Option<KvPair>| match found {
         None => each(item, Compared::Differs(Change::Create)),
+        Some(pair) if sets_flags(item) && pair.flags != item.flags => each(item, Compared::Differs(Change::Overwrite)),
         Some(pair) if pair.value.len() as u64 != item.bytes || pair.value != item.value()? => {
             each(item, Compared::Differs(Change::Overwrite))
         }
@@ -80,7 +86,10 @@ pub(crate) async fn compare(
         };
         let reads = std::iter::once(Ok(item)).chain(items.by_ref()).take(single).map(|item| async move {
             let item: Item = item?;
-            let found = kv.get(&item.key).await?;
+            let found = match sets_flags(&item) {
+                true => kv.list_opts(Target::Key(&item.key), comparison_options()).await?.collect().await?.pairs.pop(),
+                false => kv.get(&item.key).await?,
+            };
             Ok::<_, Failure>((item, found))
         });
         let mut reads = stream::iter(reads).buffered(READS);
@@ -124,7 +133,7 @@ impl Listed<'_> {
                 none => {
                     let range = Target::Range(Bound::Included(key), Bound::Included(self.last));
                     // Fuse the stream, because it is polled again after it has ended.
-                    let pages = self.kv.list_opts(range, ListOptions::default()).await?;
+                    let pages = self.kv.list_opts(range, comparison_options()).await?;
                     none.insert(Pages::new(pages.fuse().boxed()))
                 }
             };

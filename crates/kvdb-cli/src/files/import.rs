@@ -26,6 +26,8 @@ pub(crate) struct Item {
     pub(crate) bytes: u64,
     pub(crate) source: Source,
     pub(crate) expiry: Expiry,
+    /// See [`KvPair::flags`].
+    pub(crate) flags: Option<u64>,
 }
 
 #[derive(Clone, Debug)]
@@ -36,7 +38,7 @@ pub(crate) enum Source {
 
 impl Item {
     pub(crate) fn new(key: String, value: Bytes, expiry: Expiry) -> Self {
-        Self { key, bytes: value.len() as u64, source: Source::Value(value), expiry }
+        Self { key, bytes: value.len() as u64, source: Source::Value(value), expiry, flags: None }
     }
 
     /// Returns how the key would be written to `kv` now.
@@ -50,6 +52,7 @@ impl Item {
 
     fn pair(&self, value: Bytes) -> KvPair {
         let mut pair = KvPair::new(&self.key, value);
+        pair.flags = self.flags;
         if let Expiry::At(time) = self.expiry {
             pair.expires_at = Some(time);
         }

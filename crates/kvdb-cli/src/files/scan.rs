@@ -166,7 +166,7 @@ fn item_of(entry: &DirEntry, root: &Path) -> Result<Option<Item>, String> {
     }
     let key = key_of(below)?;
     let bytes = File::open(&path).and_then(|file| file.metadata()).map_err(unreadable)?.len();
-    Ok(Some(Item { key, bytes, source: Source::File(path), expiry: Expiry::Never }))
+    Ok(Some(Item { key, bytes, source: Source::File(path), expiry: Expiry::Never, flags: None }))
 }
 
 fn describe(error: &walkdir::Error) -> String {

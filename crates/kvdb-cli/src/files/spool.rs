@@ -143,7 +143,7 @@ impl Run<'_> {
         match self {
             Self::Memory(items) => {
                 let item = items.next().ok_or(io::ErrorKind::UnexpectedEof)?;
-                Ok(Item { key, bytes: item.bytes, source: item.source.clone(), expiry: item.expiry })
+                Ok(Item { key, source: item.source.clone(), ..*item })
             }
             Self::File(from) => {
                 let bytes = read_number(from)?;
@@ -152,11 +152,13 @@ impl Run<'_> {
                     UNKNOWN => Expiry::Unknown,
                     milliseconds => Expiry::At(UNIX_EPOCH + Duration::from_millis(milliseconds)),
                 };
+                let has_flags = read_number(from)? != 0;
+                let flags = has_flags.then_some(read_number(from)?);
                 let source = match read_number(from)? {
                     VALUE => Source::Value(read_bytes(from)?.into()),
                     _ => Source::File(OsString::from_vec(read_bytes(from)?).into()),
                 };
-                Ok(Item { key, bytes, source, expiry })
+                Ok(Item { key, bytes, source, expiry, flags })
             }
         }
     }
@@ -200,7 +202,9 @@ fn write_item(item: &Item, to: &mut impl Write) -> io::Result<()> {
         Expiry::Unknown => UNKNOWN,
         Expiry::At(time) => milliseconds(time.duration_since(UNIX_EPOCH).unwrap_or_default()).min(UNKNOWN - 1),
     };
-    for number in [item.bytes, expiry, kind, content.len() as u64] {
+    for number in
+        [item.bytes, expiry, item.flags.is_some().into(), item.flags.unwrap_or_default(), kind, content.len() as u64]
+    {
         to.write_all(&number.to_le_bytes())?;
     }
     to.write_all(content)
@@ -237,6 +241,7 @@ mod tests {
             bytes,
             source: source(bytes),
             expiry: expiry(bytes),
+            flags: bytes.checked_sub(50),
         };
         let items = (0..100).map(item);
         for mut spool in [Spool::default(), Spool::sorted()] {

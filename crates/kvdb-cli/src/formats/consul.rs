@@ -11,9 +11,7 @@ use serde::de::IgnoredAny;
 
 use super::tree::quoted;
 use super::{Sink, Unfit, array, key_as_text, value_from_base64};
-use crate::files::Expiry;
-use crate::key;
-use crate::output::count_keys;
+use crate::files::{Expiry, Item};
 
 #[derive(Deserialize)]
 #[serde(expecting = "an object with `key`, `flags` and `value`")]
@@ -32,23 +30,14 @@ struct Entry {
 /// The flags that `consul lock` and Consul's Go client set on the key of a lock. An export does not name sessions.
 const LOCK_FLAGS: u64 = 0x2ddc_cbc0_58a5_0c18;
 
-/// Passes each pair to `each`, and returns notes for the user.
-pub(super) fn read(from: &mut dyn Read, each: Sink<'_>) -> Result<Vec<String>, String> {
+pub(super) fn read(from: &mut dyn Read, each: Sink<'_>) -> Result<(), String> {
     let damaged = |error| format!("it is not a whole output of `consul kv export`: {error}");
-    let (mut flagged, mut first) = (0, None);
     array::read(BufReader::new(from), damaged, &mut |Entry { key, flags, value, .. }| {
-        if flags != 0 {
-            flagged += 1;
-            first.get_or_insert_with(|| key::short(&key));
-        }
         let value = value_from_base64(&key, &value.unwrap_or_default())?;
-        each(key_text::from_bytes(key.as_bytes()).into_owned(), value, Expiry::unknown_if(flags == LOCK_FLAGS));
+        let key = key_text::from_bytes(key.as_bytes()).into_owned();
+        each(Item { flags: Some(flags), ..Item::new(key, value, Expiry::unknown_if(flags == LOCK_FLAGS)) });
         Ok(())
-    })?;
-    let keys = count_keys(flagged);
-    Ok(Vec::from_iter(
-        first.map(|first| format!("Consul's flags are not kept; they are set on {keys}, such as `{first}`")),
-    ))
+    })
 }
 
 pub(super) const HEAD: &str = "[";
@@ -71,7 +60,9 @@ pub(super) fn write(pairs: &[KvPair], before: usize) -> Result<String, Unfit> {
             comma,
             "\n\t{\n\t\t\"key\": ",
             &key,
-            ",\n\t\t\"flags\": 0,\n\t\t\"value\": \"",
+            ",\n\t\t\"flags\": ",
+            &pair.flags.unwrap_or_default().to_string(),
+            ",\n\t\t\"value\": \"",
             &value,
             "\"\n\t}",
         ]);

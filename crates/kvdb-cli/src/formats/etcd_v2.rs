@@ -3,8 +3,8 @@
 use kvdb::key_text;
 use serde::Deserialize;
 
-use super::Content;
-use crate::files::Expiry;
+use super::Sink;
+use crate::files::{Expiry, Item};
 use crate::key;
 
 /// A key, a directory, or the reply around them.
@@ -20,26 +20,25 @@ struct Node {
     expiration: Option<String>,
 }
 
-pub(super) fn read(text: &str) -> Result<Content, String> {
+pub(super) fn read(text: &str, each: Sink<'_>) -> Result<Vec<String>, String> {
     let nodes = if text.trim_start().starts_with('[') {
         serde_json::from_str(text)
     } else {
         serde_json::from_str(text).map(|top: Node| vec![top])
     };
-    let (mut content, mut empty) = (Content::default(), Vec::new());
+    let mut empty = Vec::new();
     for node in nodes.map_err(|error| format!("it is not a whole listing of etcd v2: {error}"))? {
-        add(node, Expiry::Never, &mut content, &mut empty)?;
+        add(node, Expiry::Never, &mut *each, &mut empty)?;
     }
-    content.notes.extend(key::examples(&empty).map(|directories| {
+    Ok(Vec::from_iter(key::examples(&empty).map(|directories| {
         format!(
             "these directories are empty, or were listed without `?recursive=true`, and become no keys: {directories}"
         )
-    }));
-    Ok(content)
+    })))
 }
 
 /// Adds a node and its descendants. `expires` is inherited, because keys expire with a directory that has a TTL.
-fn add(node: Node, expires: Expiry, content: &mut Content, empty: &mut Vec<String>) -> Result<(), String> {
+fn add(node: Node, expires: Expiry, each: Sink<'_>, empty: &mut Vec<String>) -> Result<(), String> {
     let key = key_text::from_bytes(node.key.as_bytes()).into_owned();
     let expires = match (expires, node.expiration.as_deref().map(Expiry::parse)) {
         (Expiry::At(inherited), Some(Expiry::At(own))) => Expiry::At(inherited.min(own)),
@@ -48,14 +47,13 @@ fn add(node: Node, expires: Expiry, content: &mut Content, empty: &mut Vec<Strin
     };
     let below = Vec::from_iter(node.node.map(|node| *node).into_iter().chain(node.nodes.into_iter().flatten()));
     if !below.is_empty() {
-        return below.into_iter().try_for_each(|node| add(node, expires, content, empty));
+        return below.into_iter().try_for_each(|node| add(node, expires, &mut *each, empty));
     }
     if node.dir {
         empty.extend((!key.is_empty()).then_some(key));
         return Ok(());
     }
     let value = node.value.ok_or_else(|| format!("`{}` has no value in this reply of etcd v2", key::short(&key)))?;
-    content.leased.extend((expires != Expiry::Never).then(|| (key.clone(), expires)));
-    content.pairs.push((key, value.into()));
+    each(Item::new(key, value.into(), expires));
     Ok(())
 }

@@ -1,5 +1,7 @@
 //! The output of `etcdctl get -w json`.
 
+use std::borrow::Cow;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kvdb::{KvPair, Revision, key_text};
@@ -7,18 +9,18 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::json;
 
-use super::{Content, Unfit, value_from_base64};
-use crate::files::Expiry;
+use super::{Sink, Unfit, value_from_base64};
+use crate::files::{Expiry, Item};
 
 /// etcdctl leaves out every field that is empty or zero. Unknown fields are refused, because a value under another name
 /// would be read as empty.
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Reply {
+struct Reply<'a> {
     #[serde(rename = "header")]
     _header: IgnoredAny,
-    #[serde(default)]
-    kvs: Vec<Entry>,
+    #[serde(default, borrow)]
+    kvs: Vec<Entry<'a>>,
     #[serde(default)]
     more: bool,
     count: Option<serde_json::Value>,
@@ -26,7 +28,7 @@ struct Reply {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Entry {
+struct Entry<'a> {
     key: String,
     #[serde(rename = "create_revision")]
     _created: Option<IgnoredAny>,
@@ -34,12 +36,12 @@ struct Entry {
     _modified: Option<IgnoredAny>,
     #[serde(rename = "version")]
     _version: Option<IgnoredAny>,
-    #[serde(default)]
-    value: String,
+    #[serde(default, borrow)]
+    value: Cow<'a, str>,
     lease: Option<serde_json::Value>,
 }
 
-pub(super) fn read(text: &str) -> Result<Content, String> {
+pub(super) fn read(text: &str, each: Sink<'_>) -> Result<Vec<String>, String> {
     // A bare array is the output of `jq .kvs`.
     let reply = if text.trim_start().starts_with('[') {
         serde_json::from_str(text).map(|kvs| Reply { kvs, ..Reply::default() })
@@ -50,18 +52,17 @@ pub(super) fn read(text: &str) -> Result<Content, String> {
     if reply.kvs.is_empty() && reply.count.is_some_and(|count| count != 0) {
         return Err("it has a count but no keys; run `etcdctl get` without --count-only".to_owned());
     }
-    let mut content = Content::default();
+    let mut notes = Vec::new();
     if reply.more {
-        content.notes.push("etcd has more keys than the file: `etcdctl get` stopped at its --limit".to_owned());
+        notes.push("etcd has more keys than the file: `etcdctl get` stopped at its --limit".to_owned());
     }
     for (index, entry) in reply.kvs.into_iter().enumerate() {
         let key = STANDARD.decode(entry.key).map_err(|_| format!("the key of entry {} is not base64", index + 1))?;
         let key = key_text::from_bytes(&key).into_owned();
         let value = value_from_base64(&key, &entry.value)?;
-        content.leased.extend(entry.lease.filter(|lease| *lease != 0).map(|_| (key.clone(), Expiry::Unknown)));
-        content.pairs.push((key, value));
+        each(Item::new(key, value, Expiry::unknown_if(entry.lease.is_some_and(|lease| lease != 0))));
     }
-    Ok(content)
+    Ok(notes)
 }
 
 pub(super) fn head(revision: Revision) -> String {

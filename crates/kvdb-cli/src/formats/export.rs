@@ -136,6 +136,8 @@ pub(crate) struct Export<'a> {
     pub(crate) leased: Leased,
     /// Whether the destination can record when a key expires.
     pub(crate) records_expiry: bool,
+    /// Whether the destination is a list of keys, rather than settings or a directory.
+    pub(crate) is_dump: bool,
     pub(crate) progress: ProgressBar,
 }
 
@@ -153,7 +155,9 @@ impl Export<'_> {
         &mut self,
         mut each: impl FnMut(Vec<KvPair>, usize) -> Result<(), Failure>,
     ) -> Result<usize, Failure> {
-        let mut pages = self.snapshot.list_opts(Target::Tree(""), ListOptions::default()).await?;
+        let mut options = ListOptions::default();
+        options.for_backup = self.is_dump;
+        let mut pages = self.snapshot.list_opts(Target::Tree(""), options).await?;
         let mut keys = 0;
         while let Some(mut page) = pages.next().await.transpose()? {
             if self.records_expiry && self.leased.choice == LeasedKeys::Expire {

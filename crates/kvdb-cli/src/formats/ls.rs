@@ -9,7 +9,7 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 
 use super::{Sink, array, value_from_base64};
-use crate::files::Expiry;
+use crate::files::{Expiry, Item};
 use crate::key;
 use crate::output::pair_json;
 
@@ -20,6 +20,7 @@ struct Line {
     value: Option<String>,
     value_base64: Option<String>,
     expires_at: Option<String>,
+    flags: Option<u64>,
     #[serde(flatten)]
     others: BTreeMap<String, IgnoredAny>,
 }
@@ -31,7 +32,8 @@ pub(super) fn read(from: &mut dyn Read, each: Sink<'_>) -> Result<(), String> {
     let mut each = |line: Line| {
         let is_leased = ["lease", "ttl_ms"].into_iter().any(|field| line.others.contains_key(field));
         let expiry = line.expires_at.as_deref().map_or(Expiry::unknown_if(is_leased), Expiry::parse);
-        pair(line).map(|(key, value)| each(key, value, expiry))
+        let flags = line.flags;
+        pair(line).map(|(key, value)| each(Item { flags, ..Item::new(key, value, expiry) }))
     };
     if head.trim_ascii_start().starts_with(b"[") {
         return array::read(from, damaged, &mut each);

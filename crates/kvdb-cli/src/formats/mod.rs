@@ -22,7 +22,6 @@ mod tree;
 mod unfit;
 mod yaml;
 
-use std::collections::HashMap;
 use std::error::Error as _;
 use std::io::{self, Read};
 use std::path::Path;
@@ -39,7 +38,7 @@ use self::keys::Keys;
 pub(crate) use self::source::Limits;
 use self::unfit::{Unfit, key_as_text, value_as_text};
 use crate::failure::Failure;
-use crate::files::Expiry;
+use crate::files::{Expiry, Item};
 use crate::key;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -98,15 +97,13 @@ impl Format {
     }
 }
 
-/// Takes the key and the value of each pair of a file, and when the key ends.
-pub(crate) type Sink<'a> = &'a mut dyn FnMut(String, Bytes, Expiry);
+/// Takes each pair of a file.
+pub(crate) type Sink<'a> = &'a mut dyn FnMut(Item);
 
-/// What a file holds.
+/// What a document holds.
 #[derive(Debug, Default)]
 struct Content {
     pairs: Vec<(String, Bytes)>,
-    /// The keys that had a lease or a TTL.
-    leased: HashMap<String, Expiry>,
     /// Notes about anything in the file that the pairs don't preserve.
     notes: Vec<String>,
 }
@@ -138,7 +135,7 @@ pub(crate) fn read(path: &Path, options: &Options, notes: &mut Vec<String>, each
         let head = input.head_of_large_text()?;
         match head.as_ref().map(|head| (detect::format(head, format, by_name), head)) {
             Some((Ok(format @ (Format::Kvdb | Format::Consul | Format::Ls)), _)) if input.is_utf8() => {
-                *notes = input.stream(&mut *each, |from, each| read_dump(format, from, each))?;
+                input.stream(&mut *each, |from, each| read_dump(format, from, each))?;
                 return Ok(format);
             }
             Some((Ok(format), head)) if format.is_document() && !detect::may_hide_dump(head) => {
@@ -153,23 +150,18 @@ pub(crate) fn read(path: &Path, options: &Options, notes: &mut Vec<String>, each
         let text = if is_latin1 { bytes.iter().copied().map(char::from).collect() } else { decoded? };
         let format = detect::format(&text, format, by_name)?;
         limits.check(format, &text)?;
-        let mut content = parse(format, &text, options)?;
+        *notes = parse(format, &text, options, &mut *each)?;
         if is_latin1 {
-            content.notes.push(format!("{name} is not UTF-8, so it was read as ISO 8859-1, as Java reads it"));
+            notes.push(format!("{name} is not UTF-8, so it was read as ISO 8859-1, as Java reads it"));
         }
         if by_name == Some(Format::Properties) && format == Format::Env {
-            content.notes.push("Java reads `\\`, `#` and quotes otherwise than --format env; leave it out".to_owned());
+            notes.push("Java reads `\\`, `#` and quotes otherwise than --format env; leave it out".to_owned());
         }
         if text.trim().is_empty() && !options.allow_empty {
             return Err(Problem::Invalid(
                 "it is empty; check the program that wrote it, or add --allow-empty".to_owned(),
             ));
         }
-        for (key, value) in content.pairs {
-            let expiry = content.leased.get(&key).copied().unwrap_or_default();
-            each(key, value, expiry);
-        }
-        *notes = content.notes;
         Ok(format)
     };
     read().map_err(|problem: Problem| problem.failure("import", &name))
@@ -203,45 +195,41 @@ fn with_cause(error: Error) -> String {
     }
 }
 
-/// `text` must not contain a NUL, which the YAML parser would take for the end of the file.
-fn parse(format: Format, text: &str, options: &Options) -> Result<Content, String> {
+/// Passes each pair to `each`, and returns notes for the user. `text` must not contain a NUL, which the YAML parser would take for
+/// the end of the file.
+fn parse(format: Format, text: &str, options: &Options, each: Sink<'_>) -> Result<Vec<String>, String> {
     if options.document.is_some_and(|number| number > 1) && format != Format::Yaml {
         return Err("only YAML has several documents; leave out --document".to_owned());
     }
     let mut keys = Keys::new(options);
     match format {
-        Format::Kvdb | Format::Consul | Format::Ls => {
-            let mut pairs = Vec::new();
-            let mut leased = HashMap::new();
-            let notes = read_dump(format, &mut text.as_bytes(), &mut |key, value, expiry| {
-                leased.extend((expiry != Expiry::Never).then(|| (key.clone(), expiry)));
-                pairs.push((key, value));
-            })?;
-            return Ok(Content { pairs, leased, notes });
-        }
-        Format::Etcdctl => return etcdctl::read(text),
-        Format::EtcdV2 => return etcd_v2::read(text),
+        Format::Kvdb | Format::Consul | Format::Ls => read_dump(format, &mut text.as_bytes(), &mut *each)?,
+        Format::Etcdctl => return etcdctl::read(text, each),
+        Format::EtcdV2 => return etcd_v2::read(text, each),
         Format::Properties => properties::read(text, &mut keys)?,
         Format::Json => json::read(text, &mut keys)?,
         Format::Yaml => yaml::read(text, &mut keys, options)?,
         Format::Toml => toml::read(text, &mut keys, options.limits)?,
         Format::Env => env::read(text, &mut keys)?,
     }
-    Ok(keys.finish())
+    let Content { pairs, notes } = keys.finish();
+    for (key, value) in pairs {
+        each(Item::new(key, value, Expiry::Never));
+    }
+    Ok(notes)
 }
 
-/// Reads a dump in one of the formats that need not be in memory as a whole. Returns its notes.
-fn read_dump(format: Format, from: &mut dyn Read, each: Sink<'_>) -> Result<Vec<String>, String> {
+/// Reads a dump in one of the formats that need not be in memory as a whole.
+fn read_dump(format: Format, from: &mut dyn Read, each: Sink<'_>) -> Result<(), String> {
     match format {
-        Format::Consul => return consul::read(from, each),
-        Format::Ls => ls::read(from, each)?,
+        Format::Consul => consul::read(from, each),
+        Format::Ls => ls::read(from, each),
         _ => recipes::deserialize_from(from, |pair| {
             let expiry = Expiry::of(&pair);
-            each(pair.key, pair.value, expiry);
+            each(Item { flags: pair.flags, ..Item::new(pair.key, pair.value, expiry) });
         })
-        .map_err(with_cause)?,
+        .map_err(with_cause),
     }
-    Ok(Vec::new())
 }
 
 /// Why a file cannot be imported.

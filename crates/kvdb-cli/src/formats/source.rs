@@ -25,7 +25,7 @@ const DOCUMENT_MEGABYTES: usize = 100;
 /// The maximum total size of a document's keys and values, as a multiple of the file size limit. The parsers need up to
 /// four times as much on top of that.
 const EXPANSION: usize = 3;
-/// One entry of a streamed dump is limited to the file size limit divided by this number. That fits a 16 MiB value, the
+/// One entry of a dump is limited to the file size limit divided by this number. That fits a 16 MiB value, the
 /// largest default of any store, even if every byte needs a six-byte escape.
 const ENTRIES_PER_DUMP: usize = 8;
 const MEGABYTE: usize = 1_000_000;
@@ -78,14 +78,15 @@ impl Limits {
         self.megabytes.unwrap_or_default().max(DUMP_MEGABYTES).saturating_mul(MEGABYTE / KEY_BYTES)
     }
 
-    /// Returns the maximum size of one entry in a streamed dump. A parser holds several copies of it in memory.
+    /// Returns the maximum size of one entry in a dump. A parser holds several copies of it in memory.
     fn entry_bytes(self) -> usize {
         self.megabytes.unwrap_or_default().max(DUMP_MEGABYTES).saturating_mul(MEGABYTE / ENTRIES_PER_DUMP)
     }
 
     fn entry_too_large(self) -> Problem {
         Problem::TooLarge(format!(
-            "an entry is larger than the limit of {} MB; set --max-size to {ENTRIES_PER_DUMP} times the entry's size",
+            "an entry is larger than the limit of {} MB, which no store accepts by default; if yours does, set --max-size to \
+             {ENTRIES_PER_DUMP} times the entry's size",
             HumanCount((self.entry_bytes() / MEGABYTE) as u64)
         ))
     }
@@ -112,6 +113,7 @@ pub(super) struct Input {
     limits: Limits,
     /// The maximum number of bytes to read.
     limit: usize,
+    is_document: bool,
 }
 
 /// Opens a file. Input that can be neither a dump nor a document is rejected immediately, because it may never end.
@@ -146,7 +148,7 @@ pub(super) fn open(
         None if by_name.is_some() => true,
         None => return Err(detect::unknown().into()),
     };
-    let mut input = Input { head, rest, packed, size, limits, limit: 0 };
+    let mut input = Input { head, rest, packed, size, limits, limit: 0, is_document: document };
     input.limit_to(limits.file_bytes(document))?;
     Ok(input)
 }
@@ -159,6 +161,7 @@ impl Input {
 
     /// Applies the size limit for documents, once the start of the file has shown that it is not a dump.
     pub(super) fn expect_document(&mut self) -> Result<(), Problem> {
+        self.is_document = true;
         self.limit_to(self.limits.file_bytes(true))
     }
 
@@ -180,9 +183,13 @@ impl Input {
 
     /// Reads the whole file.
     pub(super) fn bytes(self) -> Result<Vec<u8>, Problem> {
-        let Self { head, rest, packed, limit, .. } = self;
-        let bytes = input::read_at_most(Cursor::new(head).chain(rest), limit).map_err(|error| failed(packed, error))?;
-        bytes.ok_or_else(|| beyond(packed, limit))
+        let Self { head, rest, packed, limits, limit, is_document, .. } = self;
+        let longest = if is_document { usize::MAX } else { limits.entry_bytes() };
+        let mut from = ShortStrings { from: Cursor::new(head).chain(rest), longest, length: 0, is_escaped: false };
+        match input::read_at_most(&mut from, limit) {
+            Err(_) if from.length > longest => Err(limits.entry_too_large()),
+            read => read.map_err(|error| failed(packed, error))?.ok_or_else(|| beyond(packed, limit)),
+        }
     }
 
     /// Lets `parse` read a large text and pass its pairs to `each`, as long as both are within the limits.
@@ -197,10 +204,10 @@ impl Input {
         let from = text::without_mark(&head).chain(rest);
         let mut from =
             Limited { from, packed, limits, limit, bytes: 0, keys: &keys, entry_bytes: &entry_bytes, problem: None };
-        let parsed = parse(&mut from, &mut |key, value, expiry| {
+        let parsed = parse(&mut from, &mut |item| {
             keys.set(keys.get() + 1);
             entry_bytes.set(0);
-            each(key, value, expiry);
+            each(item);
         });
         from.problem.map_or_else(|| Ok(parsed?), Err)
     }
@@ -235,6 +242,32 @@ impl<R: Read> Read for Limited<'_, R> {
         };
         self.problem.get_or_insert(problem);
         Err(io::ErrorKind::Other.into())
+    }
+}
+
+/// A reader of JSON that fails within a string that is too long, before a parser has made several copies of it.
+struct ShortStrings<R> {
+    from: R,
+    longest: usize,
+    /// The bytes since the last quotation mark that began or ended a string.
+    length: usize,
+    is_escaped: bool,
+}
+
+impl<R: Read> Read for ShortStrings<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.length > self.longest {
+            return Err(io::ErrorKind::FileTooLarge.into());
+        }
+        // A read of at most this size lets the next one notice the string in time.
+        let most = buffer.len().min(MEGABYTE);
+        let count = self.from.read(buffer.split_at_mut(most).0)?;
+        for byte in buffer.iter().take(count) {
+            self.length = if *byte == b'"' && !self.is_escaped { 0 } else { self.length + 1 };
+            // In UTF-16, a NUL lies between a backslash and the character that it escapes.
+            self.is_escaped = if *byte == 0 { self.is_escaped } else { *byte == b'\\' && !self.is_escaped };
+        }
+        Ok(count)
     }
 }
 

@@ -76,10 +76,13 @@ fn what_is_written_reads_back_the_same_or_is_refused_by_its_key() {
                         let by_name = format.is_document().then_some(format);
                         assert_eq!(detect::format(&text, None, by_name), Ok(format), "{case}");
                     }
-                    let read = parse(format, &text, &Options::default()).unwrap_or_else(|why| panic!("{why}: {case}"));
+                    let mut read = Vec::new();
+                    let mut add = |item: Item| read.push((item.key.clone(), item.value().unwrap()));
+                    let notes = parse(format, &text, &Options::default(), &mut add)
+                        .unwrap_or_else(|why| panic!("{why}: {case}"));
                     let has_slash = format == Format::Properties && pairs.keys().any(|key| key.contains('/'));
-                    assert_eq!((read.pairs.len(), read.notes.len()), (pairs.len(), has_slash.into()), "{case}");
-                    assert_eq!(BTreeMap::from_iter(read.pairs), pairs, "{case}");
+                    assert_eq!((read.len(), notes.len()), (pairs.len(), has_slash.into()), "{case}");
+                    assert_eq!(BTreeMap::from_iter(read), pairs, "{case}");
                     same += 1;
                 }
                 Err(unfit) => assert!(pairs.keys().any(|key| key::short(key) == unfit.key), "{unfit:?}"),
@@ -116,7 +119,7 @@ fn a_mutated_file_is_read_or_refused_without_a_panic() {
             }
             let text = String::from_utf8_lossy(&bytes);
             let detected = detect::format(&text, None, format.is_document().then_some(format));
-            match detected.and_then(|format| parse(format, &text, &Options::default())) {
+            match detected.and_then(|format| parse(format, &text, &Options::default(), &mut drop)) {
                 Ok(_) => read += 1,
                 Err(why) => {
                     assert!(!why.is_empty() && !printable(&why).contains(char::is_control), "{format:?}, seed {seed}");

@@ -188,6 +188,24 @@ fn settings_beyond_the_limits_are_refused_before_memory_runs_out() {
     assert!(refusal_within(700, "big.json.gz", packed).contains("limit of 100 MB"));
 }
 
+#[cfg(target_os = "linux")]
+#[test]
+#[ignore = "needs: redb; run: soak-load"]
+fn a_huge_value_in_a_dump_is_refused_before_memory_runs_out() {
+    use crate::formats::gzip;
+
+    let value = gzip("AAAA".repeat(250_000)).repeat(900);
+    for (head, tail) in [
+        (r#"{"header":{"raft_term":2},"kvs":[{"key":"YQ==","mod_revision":2,"value":""#, r#""}],"count":1}"#),
+        (r#"{"action":"get","node":{"dir":true,"nodes":[{"key":"/a","value":""#, r#""}]}}"#),
+        (r#"[{"key":"a","flags":0,"value":""#, r#""}]"#),
+        (r#"[{"Key":"a","Value":""#, r#""}]"#),
+    ] {
+        let refusal = refusal_within(2_000, "dump.gz", [gzip(head), value.clone(), gzip(tail)].concat());
+        assert!(refusal.contains("an entry is larger than the limit"), "{head}: {refusal}");
+    }
+}
+
 #[test]
 fn a_name_with_a_slash_is_named_in_a_note() {
     for (name, text) in [
