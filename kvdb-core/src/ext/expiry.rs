@@ -9,7 +9,7 @@ use crate::recipes::Queue;
 use crate::{CallOptions, Capabilities, Error, ErrorKind, KvPair, Kvdb, LeaseId, Limits, Refusal, Result};
 
 /// How many leases are read at the same time.
-const CONCURRENT_READS: usize = 32;
+pub(crate) const CONCURRENT_READS: usize = 32;
 
 /// A key with less time left could expire before its write arrives.
 const SHORTEST_TTL: Duration = Duration::from_millis(100);

@@ -80,6 +80,11 @@ impl Value {
         Self { bytes, flags: None, end: End::Never }
     }
 
+    /// Returns a pair's value with its lease, if it has one.
+    pub(crate) fn with_lease_of(pair: &KvPair) -> Self {
+        Self { bytes: pair.value.clone(), flags: None, end: pair.lease.clone().map_or(End::Never, End::With) }
+    }
+
     /// Returns the value of a pair's copy with this lifetime, or `None` if there is no such copy.
     pub(crate) fn copy_of(pair: &KvPair, lifetime: Lifetime) -> Option<Self> {
         let end = match lifetime {

@@ -38,8 +38,8 @@ Two-way mirroring is unsupported.
 
 The command first compares the two stores and writes the differences to TO. Then it applies every change of FROM. A \
 transaction of FROM is one transaction in TO, unless it is too large for TO. With --once, a key with a lease or a TTL gets the \
-time that it has left; if a store cannot express that, add --skip-leased or --make-permanent. Without --once, its copy is \
-deleted when FROM deletes it, so it stays if the mirror has ended by then. \
+time that it has left; if a store cannot express that, add --skip-leased or --make-permanent. Without --once, its copy has \
+a lease that the mirror renews, so it expires within one TTL after the mirror has ended or lost FROM. \
 Keys are relative to the domain of their store.
 
 TO also stores the revision that has been copied. After any interruption, the same command continues there. If the history \
@@ -187,9 +187,9 @@ impl Mirror {
         match self.leased.choice() {
             _ if count == 0 => {}
             LeasedKeys::Skip => note(&format!("left out {keys}")),
-            LeasedKeys::Expire if !self.once => note(&format!(
-                "found {keys}. Their copies never expire now that the mirror has ended; a run with --once makes them expire"
-            )),
+            LeasedKeys::Expire if !self.once => {
+                note(&format!("found {keys}; their copies expire now that the mirror has ended"))
+            }
             _ => {}
         }
     }

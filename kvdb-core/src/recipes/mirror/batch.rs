@@ -137,6 +137,11 @@ impl Batch {
         &self.changes
     }
 
+    /// Lets the caller change when keys end, or turn puts into deletions.
+    pub(super) fn changes_mut(&mut self) -> impl Iterator<Item = (&String, &mut Option<Value>)> {
+        self.changes.iter_mut()
+    }
+
     /// Returns the number of written keys, the number of deleted keys, and the bytes of the written ones.
     pub(super) fn counts(&self) -> (u64, u64, u64) {
         self.changes.iter().fold((0, 0, 0), |(written, deleted, bytes), (key, value)| match value {

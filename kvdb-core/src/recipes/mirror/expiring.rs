@@ -1,6 +1,8 @@
-//! Copies the leased keys at the end of a one-shot run, each with the time that it has left (contract 9.11).
+//! Writes the copies of all leased keys (contract 9.11).
 //!
-//! Renewing a lease changes no key, so every run writes all of these copies again.
+//! A one-shot run does this at its end, and gives each copy the time that its key has left. A following mirror does it before it
+//! follows, and attaches the copies to its [own leases](super::copy_leases). Renewing a lease changes no key, so every pass
+//! writes all of these copies again.
 
 use std::time::SystemTime;
 
@@ -45,23 +47,23 @@ pub(super) async fn check_expiries(route: &Route, pairs: &mut [KvPair]) -> Resul
 }
 
 impl Run {
-    /// Copies the keys that had a lease at `position`, if the run has deferred them.
+    /// Copies the keys that had a lease at `position`, which the pass has deferred.
     pub(super) async fn copy_leased(&mut self, target: &mut Target, position: &Position) -> Result<(), Stop> {
-        if self.leased.policy != Policy::Expire {
-            return Ok(());
-        }
         if !self.leased.has_all {
             self.find_leased(position.revision).await.map_err(stop_for_source_error)?;
         }
-        let mut pairs = self.leased.aside();
+        let mut pairs = self.leased.take_aside();
         if !pairs.is_empty() && !self.is_whole {
             // The run has not yet checked that each of these keys has its own name in the target.
             self.names(None, position.revision).await.map_err(stop_for_names_error)?;
         }
-        check_expiries(&self.route, &mut pairs).await?;
+        if self.leased.policy == Policy::Expire {
+            check_expiries(&self.route, &mut pairs).await?;
+        }
         for part in pairs.chunks(KEYS_PER_READ) {
             self.write_leased(target, part, position).await?;
         }
+        self.copy_leases.retain(pairs.iter().map(|pair| pair.key.as_str()));
         if target.omits_leased() != self.leased.omits_leased() {
             self.write(target, Batch::default(), position).await?;
         }
@@ -71,6 +73,7 @@ impl Run {
     async fn find_leased(&mut self, at: Revision) -> Result<()> {
         for pair in leased_pairs(&self.route, Some(at)).await? {
             self.leased.note(&pair, true);
+            self.leased.defer(pair);
         }
         self.leased.has_all = true;
         Ok(())
@@ -81,8 +84,10 @@ impl Run {
         let mut batch = Batch::default();
         let mut damage = Damage::default();
         for (pair, found) in pairs.iter().zip(found) {
-            let lifetime = LeasedKeys::Expire.lifetime(pair, &self.route.to, SystemTime::now());
-            let value = Value::copy_of(pair, lifetime);
+            let value = match self.leased.policy {
+                Policy::Renew => Some(Value::with_lease_of(pair)),
+                _ => Value::copy_of(pair, LeasedKeys::Expire.lifetime(pair, &self.route.to, SystemTime::now())),
+            };
             if !target.expect(&pair.key, found.as_ref().map_or(Revision::ZERO, |found| found.modified_index)) {
                 if value.is_some() && found.is_some_and(|found| found.value != pair.value) {
                     damage.add(&pair.key, MirrorAction::Overwrite);

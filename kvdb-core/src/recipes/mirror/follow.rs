@@ -120,7 +120,14 @@ impl Run {
 
     /// Commits a batch with a position, and adds it to the progress.
     async fn commit(&mut self, target: &mut Target, mut batch: Batch, position: &Position) -> Result<()> {
-        target.commit(&mut batch, &Position { omits_leased: self.leased.omits_leased(), ..position.clone() }).await?;
+        self.copy_leases.attach(&mut batch).await?;
+        match target
+            .commit(&mut batch, &Position { omits_leased: self.leased.omits_leased(), ..position.clone() })
+            .await
+        {
+            Err(error) if error == ErrorKind::LeaseNotFound => return Err(self.copy_leases.expired()),
+            committed => committed?,
+        }
         let (copied, deleted, bytes) = batch.counts();
         self.progress.copied += copied;
         self.progress.deleted += deleted;

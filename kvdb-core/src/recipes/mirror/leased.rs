@@ -17,6 +17,9 @@ pub(super) enum Policy {
     Skip,
     /// The run defers them, and copies them with a TTL at its end.
     Expire,
+    /// Their copies have leases that the run renews. A comparison defers them, and the pass writes all of them before it follows the
+    /// source.
+    Renew,
 }
 
 impl Policy {
@@ -24,7 +27,8 @@ impl Policy {
         match settings.leased {
             LeasedKeys::Skip => Self::Skip,
             LeasedKeys::Expire if settings.once => Self::Expire,
-            LeasedKeys::Expire | LeasedKeys::MakePermanent => Self::Copy,
+            LeasedKeys::Expire => Self::Renew,
+            LeasedKeys::MakePermanent => Self::Copy,
         }
     }
 }
@@ -34,7 +38,9 @@ pub(super) struct Leased {
     pub(super) policy: Policy,
     /// The leased keys that this run has read and that still exist, excluding queue claims.
     keys: HashSet<String>,
-    /// With [`Policy::Expire`], the pairs that this pass has deferred.
+    /// Those claims.
+    claims: HashSet<String>,
+    /// The pairs that this pass has deferred.
     aside: BTreeMap<String, KvPair>,
     /// Whether the source has no other leased keys up to the position.
     pub(super) has_all: bool,
@@ -59,8 +65,12 @@ impl Leased {
         self.has_all = has_all;
     }
 
-    pub(super) fn aside(&self) -> Vec<KvPair> {
-        self.aside.values().cloned().collect()
+    pub(super) fn defer(&mut self, pair: KvPair) {
+        self.aside.insert(pair.key.clone(), pair);
+    }
+
+    pub(super) fn take_aside(&mut self) -> Vec<KvPair> {
+        std::mem::take(&mut self.aside).into_values().collect()
     }
 
     /// Returns the value of [`Position::omits_leased`](super::position::Position::omits_leased).
@@ -68,7 +78,7 @@ impl Leased {
         match self.policy {
             Policy::Copy => None,
             Policy::Skip => Some(true),
-            Policy::Expire => Some(!self.has_all || !self.aside.is_empty()),
+            Policy::Expire | Policy::Renew => Some(!self.has_all || !self.keys.is_empty() || !self.claims.is_empty()),
         }
     }
 
@@ -76,15 +86,12 @@ impl Leased {
     pub(super) fn note(&mut self, pair: &KvPair, exists: bool) -> Policy {
         if !exists || !pair.is_leased() {
             self.keys.remove(&pair.key);
+            self.claims.remove(&pair.key);
             self.aside.remove(&pair.key);
             return Policy::Copy;
         }
-        if !Queue::is_claim(&pair.key) {
-            self.keys.insert(pair.key.clone());
-        }
-        if self.policy == Policy::Expire {
-            self.aside.insert(pair.key.clone(), pair.clone());
-        }
+        let names = if Queue::is_claim(&pair.key) { &mut self.claims } else { &mut self.keys };
+        names.insert(pair.key.clone());
         self.policy
     }
 
@@ -94,6 +101,10 @@ impl Leased {
         match (self.note(ours, true), side) {
             (Policy::Copy, side) => Some(side),
             (Policy::Skip, Side::Both(_, theirs)) => Some(Side::Right(theirs)),
+            (Policy::Expire | Policy::Renew, Side::Left(ours) | Side::Both(ours, _)) => {
+                self.defer(ours);
+                None
+            }
             _ => None,
         }
     }

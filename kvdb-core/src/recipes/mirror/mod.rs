@@ -14,7 +14,8 @@
 //!   suspended writes nothing.
 //!
 //! Unless the mirror may delete, each write is also conditional on its key being absent or a copy ([`ownership`]), and a
-//! [`survey`] precedes each comparison. [`loss`] recognizes a source that was restored.
+//! [`survey`] precedes each comparison. [`loss`] recognizes a source that was restored. [`copy_leases`] makes the copies of leased
+//! keys expire without the mirror.
 //!
 //! Timing: the lock's TTL is 5 s, or the nearest TTL that the target grants. After a crash, the next mirror waits that
 //! long. A change reaches the target one commit after the source's watch delivers it. If there are no changes to copy,
@@ -26,6 +27,7 @@ use std::time::Duration;
 
 mod batch;
 mod copy;
+mod copy_leases;
 mod decision;
 mod expiring;
 mod follow;
@@ -73,8 +75,9 @@ use crate::{Handle, Result};
 /// Keys keep their names, relative to each store's domain. Keys in `_kvdb` are not mirrored. Each source transaction is
 /// applied to the target in a single commit if it is small enough, and transactions in quick succession may be combined.
 ///
-/// A mirror that follows the source copies a leased key as a permanent key, and deletes it when the source does. With
-/// [`Mirror::once`], the copy gets the time that the key has left instead ([contract 9.11](crate::contract#9.11)).
+/// A mirror that follows the source gives the copy of a leased key a lease with about the same TTL, and renews that lease for as
+/// long as it reaches the source. If the mirror stops, the copy expires. With [`Mirror::once`], the copy gets the time that the key has
+/// left instead ([contract 9.11](crate::contract#9.11)).
 ///
 /// If the target has `trim_slashes`, the copies get trimmed names, and the mirror keeps all source key names in memory.
 /// If the target lists keys that its handle cannot address, the mirror logs a warning and skips them.
@@ -210,7 +213,7 @@ impl Mirror {
         self
     }
 
-    /// With [`Mirror::once`], copies keys that have a lease or a TTL as permanent keys, which outlive their originals.
+    /// Copies keys that have a lease or a TTL as permanent keys, which outlive their originals.
     pub fn make_permanent(mut self) -> Self {
         self.settings.leased = LeasedKeys::MakePermanent;
         self

@@ -53,7 +53,7 @@ pub(super) struct Position {
     /// Whether a comparison that may delete is under way. Until it ends, `own` includes other writers' keys.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) unsurveyed: bool,
-    /// Set if leased keys may lack a permanent copy. `false` means that the source had no such keys.
+    /// Set if leased keys may have no copy, or one that expires. `false` means that the source had no such keys.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) omits_leased: Option<bool>,
 }

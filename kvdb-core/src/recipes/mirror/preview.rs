@@ -139,9 +139,10 @@ impl<'a> MirrorPreview<'a> {
 
     pub(super) async fn next_difference(&mut self) -> Result<Option<Difference>> {
         while let Some(side) = next(&mut self.source, &mut self.target).await? {
-            let expires = |pair: &KvPair| pair.is_leased() && self.leased.policy == Policy::Expire;
-            let is_expiring = matches!(&side, Side::Left(ours) | Side::Both(ours, _) if expires(ours));
-            let side = if is_expiring { Some(side) } else { self.leased.filter(side) };
+            let is_leased = matches!(&side, Side::Left(ours) | Side::Both(ours, _) if ours.is_leased());
+            let is_expiring = is_leased && self.leased.policy == Policy::Expire;
+            let is_renewed = is_leased && self.leased.policy == Policy::Renew;
+            let side = if is_expiring || is_renewed { Some(side) } else { self.leased.filter(side) };
             let Some(side) = side.and_then(|side| self.names.pair_up(side)) else { continue };
             return Ok(Some(match side {
                 Side::Left(ours) if is_expiring && Queue::is_claim(&ours.key) => continue,
@@ -151,6 +152,7 @@ impl<'a> MirrorPreview<'a> {
                     }
                     self.replacing(theirs, Some(ours))
                 }
+                Side::Both(ours, theirs) if is_renewed && ours.value == theirs.value => continue,
                 Side::Right(theirs) if theirs.is_leased() && self.leased.skips() => {
                     self.spare(&theirs);
                     continue;

@@ -69,7 +69,7 @@ pub enum MirrorReason {
     TrimmingChanged,
     /// Other writers have changed or deleted copies in the target, or the target cannot show that they haven't.
     TargetChanged,
-    /// The last run skipped the leased keys or gave their copies a TTL, and this one makes permanent copies.
+    /// The last run skipped the leased keys or let their copies expire, and this one makes permanent copies.
     LeasedKeys,
 }
 
@@ -98,7 +98,7 @@ impl MirrorReason {
             Self::Restored => "the source was restored to an older state; comparing all keys",
             Self::NoHistory => "the source keeps no history; comparing all keys",
             Self::OtherSource => "the last run had another source; comparing all keys",
-            Self::Emptied => "the target has lost its keys; copying again",
+            Self::Emptied => "the target has no keys; copying again",
             Self::Asked => "comparing all keys, as requested",
             Self::TrimmingChanged => "the target's `trim_slashes` has changed; comparing all keys",
             Self::TargetChanged => "others may have changed the target; comparing all keys",

@@ -6,6 +6,7 @@ use tokio::time::Instant;
 
 use super::batch::Batch;
 use super::copy::Comparison;
+use super::copy_leases::CopyLeases;
 use super::decision::{Decision, Facts, Refusal, Stored, decide, protected_keys};
 use super::leased::{Leased, Policy};
 use super::loss::Lineage;
@@ -19,7 +20,7 @@ use crate::engine::for_recipes::Deadline;
 use crate::{Error, ErrorKind, Kvdb, LockGuard, LockLayout, LockOptions, Result, Retry};
 
 /// How long the lock outlives a crash, if the target grants it.
-const TTL: Duration = Duration::from_secs(5);
+pub(super) const TTL: Duration = Duration::from_secs(5);
 /// How long a store may be unreachable.
 const PATIENCE: Duration = Duration::from_secs(60);
 /// After both stores were reachable for this long, the next failure counts as a new outage.
@@ -30,6 +31,7 @@ pub(super) struct Run {
     pub(super) settings: Settings,
     on_progress: Option<OnProgress>,
     pub(super) leased: Leased,
+    pub(super) copy_leases: CopyLeases,
     /// Whether the check that refuses an empty source has passed.
     is_checked: bool,
     /// Why the next pass must compare all keys, whatever the position is.
@@ -50,6 +52,7 @@ impl Run {
     pub(super) fn new(Mirror { route, settings, on_progress }: Mirror) -> Self {
         Self {
             leased: Leased::new(Policy::of(&settings)),
+            copy_leases: CopyLeases::new(&route),
             pending_comparison: settings.compare.then_some(MirrorReason::Asked),
             route,
             settings,
@@ -113,7 +116,12 @@ impl Run {
             self.is_checked = true;
         }
         let lock = self.acquire_lock().await?;
-        let done = self.mirror_while_locked(&lock).await;
+        let copy_leases = self.copy_leases.clone();
+        let done = tokio::select! {
+            biased;
+            error = copy_leases.renew() => Err(error),
+            done = self.mirror_while_locked(&lock) => done,
+        };
         // A lock that cannot be released now ends with its lease.
         let released = lock.release().await;
         done?;
@@ -249,8 +257,14 @@ impl Run {
             self.has_warned_of_two_way = true;
             tracing::warn!(target: "kvdb::notice", "{}", two_way::ADVICE);
         }
+        if self.leased.policy == Policy::Renew {
+            self.copy_leased(target, &position).await?;
+        }
         let position = self.follow(target, position, snapshot, lock).await?;
-        self.copy_leased(target, &position).await
+        if self.leased.policy == Policy::Expire {
+            self.copy_leased(target, &position).await?;
+        }
+        Ok(())
     }
 
     /// Returns whether the target still has the copies that the position accounts for. If its history doesn't tell, only a

@@ -102,7 +102,8 @@ impl Tail {
             match leased.note(pair, value.is_some()) {
                 Policy::Copy => self.part.batch.set(pair.key.clone(), value, &self.room),
                 Policy::Skip => self.part.batch.set(pair.key.clone(), None, &self.room),
-                Policy::Expire => {}
+                Policy::Expire => leased.defer(pair.clone()),
+                Policy::Renew => self.part.batch.set(pair.key.clone(), Some(Value::with_lease_of(pair)), &self.room),
             }
             self.part.newest = Some(event);
         }
