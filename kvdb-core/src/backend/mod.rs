@@ -21,8 +21,8 @@ use std::time::Duration;
 pub use crate::types::{
     AdminReply, AdminRequest, Annotation, Annotations, Batch, Change, Changes, Comparison, Consistency, Entry, Feed,
     Fetched, Guard, Key, KeyRange, LeaseChange, LeaseId, LeaseInfo, Limits, MemberInfo, NativeCompare, NativeOp,
-    NativeReply, NativeResult, NativeSubject, NativeTxn, Op, OpResult, Outcome, Page, PermissionType, Read, Revision,
-    Scan, UserGrant, WatchSpec,
+    NativeReply, NativeResult, NativeSubject, NativeTxn, OWN_FLAGS, Op, OpResult, Outcome, Page, PermissionType, Read,
+    Revision, Scan, UserGrant, WatchSpec,
 };
 pub use crate::{Capabilities, Error, ErrorKind, Options, Result, Retry, Secret};
 pub use async_trait::async_trait;

@@ -11,6 +11,7 @@ use serde::de::{DeserializeSeed, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use super::expiry::read_expiries;
+use crate::types::OWN_FLAGS;
 use crate::types::in_json::{from_base64, to_base64};
 use crate::{
     Bytes, Error, ErrorKind, Info, KvAction, KvPair, Kvdb, LeaseId, ListOptions, Result, Revision, Target, key_text,
@@ -486,7 +487,7 @@ fn from_portworx(dumped: PortworxPair) -> Result<KvPair> {
     pair.created_index = dumped.created_index;
     pair.modified_index = dumped.modified_index;
     pair.kvdb_index = dumped.kvdb_index;
-    pair.flags = dumped.flags;
+    pair.flags = dumped.flags.filter(|flags| !OWN_FLAGS.contains(flags));
     pair.ttl = u64::try_from(dumped.ttl).ok().filter(|seconds| *seconds > 0).map(Duration::from_secs);
     pair.lease = dumped.session.filter(|session| !session.is_empty()).and_then(|session| session.parse().ok());
     Ok(pair)

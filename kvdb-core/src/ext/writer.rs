@@ -3,6 +3,7 @@
 //! `put_many`, `import`, transfers, restores and mirrors all describe their work as [`Change`]s, and pass them to a
 //! [`Writer`]. It cuts them into *parts*, each of which is one transaction.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeSet, VecDeque};
 use std::time::SystemTime;
 
@@ -190,14 +191,20 @@ pub(crate) struct Writer<'k, K: ?Sized> {
 
 impl<'k, K: Kvdb + ?Sized> Writer<'k, K> {
     /// Prepares to make these changes in their order. Each key must occur once.
+    ///
+    /// If the store's keys form a tree, the deletions come last, and each key's comes after those of the keys below it.
     pub(crate) fn new(kv: &'k K, changes: impl IntoIterator<Item = Change>) -> Self {
         let info = kv.info();
+        let mut changes = Vec::from_iter(changes);
+        if info.has_detail(details::KEYS_FORM_TREE) {
+            changes.sort_by_cached_key(|change| change.value.is_none().then(|| Reverse(change.key.clone())));
+        }
         Self {
             kv,
             limits: kv.limits(),
             domain_bytes: info.domain.len() + 1,
             has_flags: info.has_detail(details::KEY_FLAGS),
-            pending: changes.into_iter().collect(),
+            pending: changes.into(),
             most: KEYS_PER_PART,
             tries_all: false,
             is_full: false,

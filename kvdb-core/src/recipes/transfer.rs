@@ -226,7 +226,6 @@ impl Transfer {
         Change::new(self.target(pair), Some(Value::permanent(pair.value.clone())), expected)
     }
 
-    /// Returns the changes of a step. In ZooKeeper's plain layout, a key can only be deleted after those below it.
     fn changes(&self, pairs: &[KvPair], step: Step) -> Vec<Change> {
         let deletion = |pair: &KvPair| Change::new(pair.key.clone(), None, Expected::WrittenAt(pair.modified_index));
         let requiring = |change, condition| Change { requires: Some(Box::new(condition)), ..change };
@@ -235,7 +234,7 @@ impl Transfer {
             Step::Copy => pairs.iter().map(|pair| requiring(self.copy_of(pair), is_unchanged(pair))).collect(),
             // Without this condition, two moves in opposite directions could delete both keys.
             Step::Delete => {
-                pairs.iter().rev().map(|pair| requiring(deletion(pair), txn::present(self.target(pair)))).collect()
+                pairs.iter().map(|pair| requiring(deletion(pair), txn::present(self.target(pair)))).collect()
             }
             Step::Move => pairs.iter().flat_map(|pair| [self.copy_of(pair), deletion(pair)]).collect(),
         }

@@ -1,9 +1,14 @@
 //! What a backup needs to know about a key beyond its [`Entry`](super::Entry).
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 use super::{Key, Mutex};
+
+/// The flags that a backend may give a key for its own purposes. A dump treats them as none. The range lies below 2^53, so that
+/// clients with floating-point numbers can read it too, and far from small numbers, powers of two and timestamps.
+pub const OWN_FLAGS: Range<u64> = 0x1b_6b00_0000_0000..0x1b_6c00_0000_0000;
 
 /// A fact about a listed key that only some stores have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -35,7 +35,7 @@ mod value;
 mod watch;
 
 pub use admin::{AdminReply, AdminRequest, MemberInfo, PermissionType, UserGrant};
-pub use annotations::{Annotation, Annotations};
+pub use annotations::{Annotation, Annotations, OWN_FLAGS};
 pub use attachment::Attachment;
 pub use batch::{Batch, Entry, Fetched, Guard, Op, OpResult, Outcome, Page, Read, Scan};
 pub use call::{

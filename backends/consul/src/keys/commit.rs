@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kvdb_core::backend::OWN_FLAGS;
 use kvdb_core::{Batch, Entry, Error, ErrorKind, Guard, Key, LeaseId, Op, OpResult, Outcome, Result, Retry, Revision};
 use kvdb_net::key_of;
 
@@ -15,7 +16,6 @@ use crate::client::api::{Item, TxnReply, txn_body};
 use crate::client::{Client, Request};
 use crate::error::operation_refused;
 use crate::keys::transaction::{self, Expected, Role, State, Step};
-use crate::protocol::flags;
 use crate::protocol::key_path::name;
 use crate::protocol::marker::marker;
 use crate::state::Shared;
@@ -28,6 +28,11 @@ enum Verdict {
     Done(Outcome),
     /// A key was not in the expected state, and nothing was written.
     Again,
+}
+
+/// Returns a random number from the range that tells kvdb's flags from other programs'.
+fn random_flags() -> u64 {
+    rand::random_range(OWN_FLAGS)
 }
 
 /// A marker and the random number that is written with it.
@@ -134,7 +139,7 @@ impl Shared {
                 (None, None) if matches!(op, Op::Put { .. }) && !previous => State::Unknown,
                 (_, None) => State::Free,
             };
-            Ok(Expected { state, sure, flags: kept_flags.get(key_of(op)?).copied().unwrap_or_else(flags::random) })
+            Ok(Expected { state, sure, flags: kept_flags.get(key_of(op)?).copied().unwrap_or_else(random_flags) })
         };
         batch.ops.iter().map(expected).collect()
     }
@@ -147,7 +152,7 @@ impl Shared {
         let deleted = key_of(deleted)?;
         // This key's path may be shallower than the current marker depth. If so, fall back to a higher directory.
         let place = (0..=self.depth.get()).rev().find_map(|depth| Some((marker(deleted, depth)?, depth)));
-        Ok(place.map(|(key, depth)| Marker { key, depth, flags: flags::random() }))
+        Ok(place.map(|(key, depth)| Marker { key, depth, flags: random_flags() }))
     }
 
     /// Handles a batch that involves at most one key and writes nothing. A plain read checks the key and also returns
@@ -302,7 +307,7 @@ impl Shared {
                 _ => None,
             };
             if let Some(ours) =
-                item.as_ref().filter(|item| item.flags == expected.flags && flags::are_random(item.flags))
+                item.as_ref().filter(|item| item.flags == expected.flags && OWN_FLAGS.contains(&item.flags))
             {
                 revision = Some(ours.modify_index);
             }

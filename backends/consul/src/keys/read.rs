@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kvdb_core::backend::Annotation;
+use kvdb_core::backend::{Annotation, OWN_FLAGS};
 use kvdb_core::{Consistency, Entry, Error, ErrorKind, Fetched, Key, KeyRange, Page, Read, Result, Revision, Scan};
 use kvdb_net::pages;
 use serde::de::DeserializeOwned;
@@ -11,7 +11,6 @@ use crate::client::api::{Item, KvOp, TxnReply, txn_body};
 use crate::client::{Reply, Request};
 use crate::error::{has_status, has_text, is_about_key, is_forbidden, operation_refused};
 use crate::keys::transaction::{State, state_in_refusal};
-use crate::protocol::flags;
 use crate::protocol::key_path::{common_prefix, encoded, key, name};
 use crate::protocol::marker::is_marker;
 use crate::state::Shared;
@@ -183,7 +182,7 @@ impl Shared {
         let shown = |key: &Key| range.contains(key.as_bytes()) && !is_marker(key.as_bytes());
         let items = found::<Item>(&reply)?;
         if let Some(annotations) = &scan.annotations {
-            for item in items.iter().filter(|item| !flags::are_random(item.flags)) {
+            for item in items.iter().filter(|item| !OWN_FLAGS.contains(&item.flags)) {
                 annotations.add(key(item.key.clone()), Annotation::Flags(item.flags));
             }
         }

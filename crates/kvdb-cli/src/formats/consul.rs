@@ -5,6 +5,7 @@ use std::io::{BufReader, Read};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use kvdb::backend::OWN_FLAGS;
 use kvdb::{KvPair, key_text};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -35,7 +36,8 @@ pub(super) fn read(from: &mut dyn Read, each: Sink<'_>) -> Result<(), String> {
     array::read(BufReader::new(from), damaged, &mut |Entry { key, flags, value, .. }| {
         let value = value_from_base64(&key, &value.unwrap_or_default())?;
         let key = key_text::from_bytes(key.as_bytes()).into_owned();
-        each(Item { flags: Some(flags), ..Item::new(key, value, Expiry::unknown_if(flags == LOCK_FLAGS)) });
+        let item = Item::new(key, value, Expiry::unknown_if(flags == LOCK_FLAGS));
+        each(Item { flags: (!OWN_FLAGS.contains(&flags)).then_some(flags), ..item });
         Ok(())
     })
 }

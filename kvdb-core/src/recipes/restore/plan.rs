@@ -8,6 +8,7 @@ use std::time::SystemTime;
 use super::compare::{Difference, Differences};
 use super::scope::{Scope, find};
 use super::{Restore, Restored, selection, write};
+use crate::engine::for_recipes::directory;
 use crate::ext::writer::End;
 use crate::key_text::{escape, order, short};
 use crate::recipes::{Dump, DumpWriter, LeasedKeys, LockInspector, MirrorAction};
@@ -37,8 +38,11 @@ impl<'a> RestorePlan<'a> {
         let scope = Scope::of(restore)?;
         let differences = Differences::read(restore, &scope).await?;
         selection::check(restore, &differences).await?;
-        let users =
-            if restore.live { Vec::new() } else { [lock_holders(restore).await?, differences.claims.clone()].concat() };
+        let users = if restore.live {
+            Vec::new()
+        } else {
+            [lock_holders(restore, &scope).await?, differences.claims.clone()].concat()
+        };
         Ok(Self { restore, scope, differences, users, earlier: Dump::default() })
     }
 
@@ -185,15 +189,20 @@ fn saved_pair(difference: &Difference) -> Option<KvPair> {
     Some(pair)
 }
 
-/// Describes the holders of the locks in the domain, and in the domains inside it.
-async fn lock_holders(restore: &Restore) -> Result<Vec<String>> {
+/// Describes the holders of the locks in the domain, and in the domains inside it that have keys of the scope.
+async fn lock_holders(restore: &Restore, scope: &Scope<'_>) -> Result<Vec<String>> {
     let inspector = LockInspector::new(&restore.kv);
     let (locks, domains) = tokio::try_join!(inspector.list(), inspector.other_domains())?;
     let holders = locks.iter().flat_map(|lock| {
         let what = if lock.kind() == "worker" { "waits for jobs at" } else { "holds" };
         lock.holders.iter().map(move |holder| format!("`{}` {what} `{}`", escape(&holder.id), escape(&lock.name)))
     });
-    Ok(holders.chain(domains.iter().map(|domain| format!("the domain `{}` has locks", escape(domain)))).collect())
+    let ours = directory(&restore.kv.info().domain).into_owned();
+    let is_affected =
+        |domain: &&String| directory(domain).strip_prefix(&ours).is_none_or(|inner| scope.overlaps(inner));
+    Ok(holders
+        .chain(domains.iter().filter(is_affected).map(|domain| format!("the domain `{}` has locks", escape(domain))))
+        .collect())
 }
 
 /// Names the first few keys, and counts the others.

@@ -77,6 +77,12 @@ impl<'a> Scope<'a> {
         self.directories.iter().any(|directory| name.starts_with(directory))
     }
 
+    /// Returns whether any key of this directory belongs to the scope.
+    pub(super) fn overlaps(&self, directory: &str) -> bool {
+        let mut names = self.directories.iter().chain(&self.single_keys);
+        self.is_in_directories(directory) || names.any(|name| name.starts_with(directory))
+    }
+
     fn contains(&self, key: &str) -> bool {
         self.is_in_directories(key) || self.single_keys.binary_search_by(|single| order(single, key)).is_ok()
     }

@@ -34,7 +34,7 @@ struct Commit {
     revision: Revision,
 }
 
-pub(super) async fn apply(restore: &Restore, scope: &Scope<'_>, mut differences: Vec<Difference>) -> Result<Restored> {
+pub(super) async fn apply(restore: &Restore, scope: &Scope<'_>, differences: Vec<Difference>) -> Result<Restored> {
     if differences.is_empty() {
         return Ok(Restored::default());
     }
@@ -42,9 +42,6 @@ pub(super) async fn apply(restore: &Restore, scope: &Scope<'_>, mut differences:
     let epoch = Epoch::of(kv);
     let replacing = differences.iter().filter(|difference| difference.replaces_leased_key());
     let leased: HashSet<String> = replacing.map(|difference| difference.change.key.clone()).collect();
-    // A store whose keys form a tree deletes a key only after those below it, which sort after it.
-    let puts = differences.partition_point(|difference| difference.change.value.is_some());
-    differences.split_at_mut(puts).1.reverse();
     let mut writer = Writer::new(kv, differences.into_iter().map(|difference| difference.change)).atomic_if_possible();
     let mut restored = Restored::default();
     let mut commits = Vec::new();
