@@ -26,6 +26,7 @@ mod mirror_writers;
 mod recipes;
 mod recovery;
 mod restore;
+mod restore_rule;
 mod slashes;
 mod text_prefixes;
 mod transactions;
@@ -93,6 +94,7 @@ pub(crate) fn tests(groups: &'static [RunsOn]) -> impl Iterator<Item = &'static 
         mirror_ownership::TESTS,
         mirror_writers::TESTS,
         restore::TESTS,
+        restore_rule::TESTS,
         expiring_copies::TESTS,
         foreign_keys::TESTS,
         absence::TESTS,

@@ -14,7 +14,7 @@ use crate::test;
 
 /// The directory of fixtures for each number of a format. A new number gets a new directory.
 const FILES: &[(u128, &str)] = &[(1, "0.1.0-439cbd7")];
-const DUMPS: &[(u128, &str)] = &[(1, "0.1.0-439cbd7"), (2, "dump-2")];
+const DUMPS: &[(u128, &str)] = &[(1, "0.1.0-439cbd7"), (2, "dump-2"), (3, "dump-3")];
 
 const CHANGED: &str = "the format has changed: raise its number, add fixtures for it, and keep reading the old one";
 

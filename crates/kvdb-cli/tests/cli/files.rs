@@ -223,7 +223,7 @@ fn a_damaged_snapshot_is_an_error_and_nothing_is_written() {
     }
     let dump = kvdb.ok(&["--store", "redb:full.redb", "snapshot"]);
     let cut = dump.get(..dump.len() / 2).unwrap().to_owned();
-    let newer = dump.replacen("\"version\":2", "\"version\":3", 1);
+    let newer = dump.replacen("\"version\":3", "\"version\":4", 1);
     assert_ne!(newer, dump);
     for (text, says) in
         [(cut, "truncated"), (newer, "newer"), (String::new(), "truncated"), ("{}".to_owned(), "not a dump")]

@@ -47,6 +47,7 @@ mod operator_commands;
 mod queue_jobs;
 mod redis;
 mod restore;
+mod restore_rule;
 mod restricted_servers;
 mod safe_defaults;
 mod safety;

@@ -15,19 +15,19 @@ use serde_json::json;
 
 use crate::command::{Kvdb, Ran, binary, until};
 
-const FILE: &str = "redb:kvdb.redb?";
+pub(crate) const FILE: &str = "redb:kvdb.redb?";
 
 /// The domain `app` of a store, beside the domain `app2`.
-struct App {
-    kvdb: Kvdb,
-    uri: String,
+pub(crate) struct App {
+    pub(crate) kvdb: Kvdb,
+    pub(crate) uri: String,
     neighbour: String,
     timeout: &'static str,
 }
 
 impl App {
     /// `store` is a URI that an option can be appended to.
-    fn new(store: &str) -> Self {
+    pub(crate) fn new(store: &str) -> Self {
         Self {
             kvdb: Kvdb::new(),
             uri: format!("{store}domain=app"),
@@ -37,7 +37,7 @@ impl App {
     }
 
     /// Has the key `a` in `backup.json`, and has changed it and added `b` since.
-    fn changed(store: &str) -> Self {
+    pub(crate) fn changed(store: &str) -> Self {
         let app = Self::new(store);
         for line in ["put a good", "snapshot backup.json", "put a bad", "put b bad"] {
             app.ok(line);
@@ -45,16 +45,16 @@ impl App {
         app
     }
 
-    fn arguments<'a>(&'a self, line: &'a str) -> Vec<&'a str> {
+    pub(crate) fn arguments<'a>(&'a self, line: &'a str) -> Vec<&'a str> {
         ["--store", &self.uri, "--timeout", self.timeout].into_iter().chain(line.split(' ')).collect()
     }
 
-    fn run(&self, line: &str) -> Ran {
+    pub(crate) fn run(&self, line: &str) -> Ran {
         self.kvdb.run(&self.arguments(line))
     }
 
     #[track_caller]
-    fn ok(&self, line: &str) -> String {
+    pub(crate) fn ok(&self, line: &str) -> String {
         let ran = self.run(line);
         assert_eq!(ran.code, 0, "{line}: {ran:?}");
         ran.out
@@ -62,20 +62,20 @@ impl App {
 
     /// Checks that the command fails with this text, and changes no key.
     #[track_caller]
-    fn assert_refused(&self, line: &str, text: &str) {
+    pub(crate) fn assert_refused(&self, line: &str, text: &str) {
         let before = self.run("ls").out;
         let ran = self.run(line);
         assert!(ran.code != 0 && ran.err.contains(text), "{line}: {ran:?}");
         assert_eq!(self.run("ls").out, before, "{line}");
     }
 
-    fn fill(&self, directory: &str, keys: usize, value: &str) {
+    pub(crate) fn fill(&self, directory: &str, keys: usize, value: &str) {
         let line = |number| json!({ "key": format!("{directory}/{number:05}"), "value": value }).to_string();
         fs::write(self.kvdb.path("keys"), Vec::from_iter((0..keys).map(line)).join("\n")).unwrap();
         self.ok("import keys --format ls --force");
     }
 
-    fn undo(&self, restored: &Ran) {
+    pub(crate) fn undo(&self, restored: &Ran) {
         let script =
             format!("kvdb() {{ \"$0\" \"$@\"; }}\n{} --yes", restored.json().get("undo").unwrap().as_str().unwrap());
         let mut shell = Command::new("sh");
@@ -83,7 +83,7 @@ impl App {
         assert!(output.status.success(), "{script}: {output:?}");
     }
 
-    fn files(&self, part: &str) -> Vec<PathBuf> {
+    pub(crate) fn files(&self, part: &str) -> Vec<PathBuf> {
         let paths = fs::read_dir(self.kvdb.path("")).unwrap().map(|entry| entry.unwrap().path());
         paths.filter(|path| path.file_name().unwrap().to_string_lossy().contains(part)).collect()
     }
@@ -185,7 +185,7 @@ fn replace(app: &App, damage: impl FnOnce()) {
     app.assert_refused(REPLACE, "every domain");
     app.ok(&format!("{REPLACE} --dry-run"));
     assert_ne!(app.run("ls").code, 0);
-    app.ok(&format!("{REPLACE} --yes"));
+    assert!(!app.ok(&format!("{REPLACE} --yes")).contains("undo"));
     assert_eq!(app.ok("ls"), "a\tgood\n");
 }
 
@@ -211,16 +211,6 @@ async fn a_store_that_was_repaired_in_the_meantime_is_not_set_aside() {
     fs::write(&file, intact).unwrap();
     assert_eq!(damaged.unwrap().set_aside().await.unwrap_err(), kvdb::ErrorKind::Modified);
     assert_eq!(app.ok("get a"), "bad");
-}
-
-#[test]
-fn the_keys_that_a_restore_spares_or_makes_expire_are_named() {
-    let app = App::new(FILE);
-    for line in ["put spared 1 --ttl 1h", "put expiring 1 --ttl 1h", "snapshot backup.json", "put expiring 2"] {
-        app.ok(line);
-    }
-    let notes = app.run("restore backup.json --yes").err;
-    assert!(notes.contains("not be changed: `spared`") && notes.contains("undo: `expiring`"), "{notes}");
 }
 
 #[test]
@@ -287,7 +277,6 @@ fn restore_after_bulk_changes(store: &str, keys: usize) {
     let restored = app.run(&format!("{restore} --live"));
     assert!(restored.code == 0 && app.ok("ls") == good, "{restored:?}");
     if restored.json().get("undo").unwrap().is_string() {
-        // The command need not name the oldest copy, whose process may have been killed before its first write.
         app.undo(&restored);
     } else {
         // One of the earlier runs has got to its end.

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing, reason = "tests")]
 
 mod claim_order;
+mod copies;
 mod destructive_faults;
 mod dispatcher;
 mod due_jobs;

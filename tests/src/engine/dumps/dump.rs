@@ -19,7 +19,7 @@ fn read(dump: &[u8]) -> Proof<Value> {
 pub(super) async fn format(ctx: Ctx) -> Proof {
     let kv = ctx.open().await?;
     let empty = read(&kv.serialize().await?)?;
-    ensure_eq!((&empty["format"], &empty["version"]), (&Value::from("kvdb-dump"), &Value::from(2)));
+    ensure_eq!((&empty["format"], &empty["version"]), (&Value::from("kvdb-dump"), &Value::from(3)));
     ensure_eq!(empty["pairs"], Value::Array(Vec::new()), "an empty domain");
     kv.put("b/text", "hello").await?;
     kv.put("a", "").await?;
@@ -135,12 +135,12 @@ pub(super) async fn damaged(ctx: Ctx) -> Proof {
     };
     // A newer format is refused as such, whatever else the dump has.
     let newer = changed(&|json| {
-        json["version"] = 3.into();
+        json["version"] = 4.into();
         json["pairs"] = "in another shape".into();
         json["more"] = true.into();
     });
     let error = expect_kind(newer, broken)?;
-    ensure!(error.to_string().contains('3') && error.to_string().contains("newer"), "it does not say why: {error}");
+    ensure!(error.to_string().contains('4') && error.to_string().contains("newer"), "it does not say why: {error}");
     for (what, bad) in [
         ("another format", changed(&|json| json["format"] = "dump-of-another".into())),
         ("no format", changed(&|json| json["format"] = Value::Null)),
