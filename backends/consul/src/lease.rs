@@ -171,14 +171,14 @@ impl Shared {
     /// Returns a session's TTL, without renewing it.
     ///
     /// # Errors
-    /// Returns `Unsupported` if the session has no TTL or is not listed. ACLs hide a session, so it may still exist.
+    /// Returns `Unsupported` if the session is not listed. ACLs hide a session, so it may still exist.
     pub(crate) async fn lease_info(&self, lease: &LeaseId) -> Result<LeaseInfo> {
         let found = self.client.send(&info(session(lease)?)).await?;
         let sessions: Vec<Session> = if found.status == 200 { found.json()? } else { Vec::new() };
-        let ttl = sessions.first().and_then(|session| duration::parse(&session.ttl)).filter(|ttl| !ttl.is_zero());
-        let ttl = ttl.ok_or_else(|| Error::unsupported(Capabilities::LEASE_INFO))?;
+        let session = sessions.first().ok_or_else(|| Error::unsupported(Capabilities::LEASE_INFO))?;
+        let ttl = duration::parse(&session.ttl).filter(|ttl| !ttl.is_zero()).unwrap_or(Duration::MAX);
         let mut info = LeaseInfo::new(ttl, ttl, Vec::new());
-        info.is_foreign_lock = sessions.iter().all(|session| session.name != NAME);
+        info.is_foreign_lock = session.name != NAME;
         Ok(info)
     }
 

@@ -18,11 +18,14 @@ pub(crate) fn for_refusal(refusal: &Refusal) -> Option<String> {
         Refusal::OtherDomain(domain) => {
             return Some(format!("check the file and the store, or accept it with --from-domain {}", argument(domain)));
         }
-        Refusal::EnclosingDomain { domain, directory } => {
-            let directory = argument(directory.trim_end_matches('/'));
+        Refusal::EnclosingDomain { domain, directories, keys } => {
+            let directories =
+                directories.iter().map(|name| format!("--prefix {}", argument(name.trim_end_matches('/'))));
+            let selection =
+                Vec::from_iter(directories.chain(keys.iter().map(|key| format!("--key {}", argument(key))))).join(" ");
             return Some(match domain.as_str() {
-                "" => format!("leave the domain out of the store's URI, and add --whole-store --prefix {directory}"),
-                domain => format!("name the domain {} instead, and add --prefix {directory}", argument(domain)),
+                "" => format!("leave the domain out of the store's URI, and use --whole-store {selection}"),
+                domain => format!("name the domain {} instead, and use {selection}", argument(domain)),
             });
         }
         Refusal::NoDomain => "name the domain, or allow this with --whole-store",

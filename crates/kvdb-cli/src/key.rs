@@ -26,7 +26,7 @@ pub(crate) fn parse(text: &str) -> Result<String, Infallible> {
 /// Like [`parse`], for an argument that selects the keys to change. If it is empty, a variable is probably unset.
 pub(crate) fn parse_non_empty(text: &str) -> Result<String, &'static str> {
     match text {
-        "" => Err("it is empty; to select the whole domain, leave the option out"),
+        "" => Err("it is empty, as after an unset variable; give a name, or leave an option out to select all keys"),
         text => Ok(key_text::unescape(text).into_owned()),
     }
 }

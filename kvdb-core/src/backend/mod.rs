@@ -20,9 +20,9 @@ use std::time::Duration;
 
 pub use crate::types::{
     AdminReply, AdminRequest, Annotation, Annotations, Batch, Change, Changes, Comparison, Consistency, Entry, Feed,
-    Fetched, Guard, Key, KeyRange, LeaseChange, LeaseId, LeaseInfo, Limits, MemberInfo, NativeCompare, NativeOp,
-    NativeReply, NativeResult, NativeSubject, NativeTxn, OWN_FLAGS, Op, OpResult, Outcome, Page, PermissionType, Read,
-    Revision, Scan, UserGrant, WatchSpec,
+    Fetched, Guard, Key, KeyRange, LOCK_FLAGS, LeaseChange, LeaseId, LeaseInfo, Limits, MemberInfo, NativeCompare,
+    NativeOp, NativeReply, NativeResult, NativeSubject, NativeTxn, OWN_FLAGS, Op, OpResult, Outcome, Page,
+    PermissionType, Read, Revision, Scan, UserGrant, WatchSpec,
 };
 pub use crate::{Capabilities, Error, ErrorKind, Options, Result, Retry, Secret};
 pub use async_trait::async_trait;
@@ -127,7 +127,7 @@ pub trait Backend: fmt::Debug + Send + Sync + 'static {
     /// Returns a lease's remaining time and attached keys. Requires the `LEASE_INFO` capability.
     ///
     /// A store that knows only the lease's TTL lacks that capability, but should return the TTL as the remaining time and
-    /// no keys. Dumps then record when its keys expire at the latest.
+    /// no keys. Dumps then record when its keys expire at the latest. A lease without a TTL reports `Duration::MAX`.
     async fn lease_info(&self, _lease: &LeaseId) -> Result<LeaseInfo> {
         Err(Error::unsupported(Capabilities::LEASE_INFO))
     }

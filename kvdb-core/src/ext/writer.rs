@@ -33,8 +33,8 @@ pub(crate) struct Change {
     pub(crate) expected: Expected,
     /// A condition on another key.
     pub(crate) requires: Option<Box<Compare>>,
-    /// Whether the value replaces a larger one.
-    pub(crate) shrinks: bool,
+    /// The size of the key and the value that the change replaces, or zero if that is unknown.
+    pub(crate) replaced_bytes: usize,
 }
 
 #[derive(Clone, Debug)]
@@ -126,7 +126,7 @@ impl Expected {
 
 impl Change {
     pub(crate) const fn new(key: String, value: Option<Value>, expected: Expected) -> Self {
-        Self { key, value, expected, requires: None, shrinks: false }
+        Self { key, value, expected, requires: None, replaced_bytes: 0 }
     }
 
     /// Returns the value that the key has after this change.
@@ -134,10 +134,14 @@ impl Change {
         self.value.as_ref().filter(|value| !matches!(value.end, End::Passed))
     }
 
-    const fn growth(&self) -> Growth {
+    fn written_bytes(&self) -> usize {
+        self.value.as_ref().map_or(0, |value| self.key.len() + value.bytes.len())
+    }
+
+    fn growth(&self) -> Growth {
         match self.value {
             None => Growth::Deletes,
-            Some(_) if self.shrinks => Growth::Shrinks,
+            Some(_) if self.written_bytes() < self.replaced_bytes => Growth::Shrinks,
             Some(_) => Growth::Grows,
         }
     }
@@ -185,8 +189,8 @@ pub(crate) struct Writer<'k, K: ?Sized> {
     most: usize,
     /// Whether the next part has all changes, provided that they are within the store's limits.
     tries_all: bool,
-    /// Whether the store has reported that it is full.
-    is_full: bool,
+    /// Set once the store has reported that it is full. Changes up to this growth ask it for an exception.
+    excepted: Option<Growth>,
 }
 
 impl<'k, K: Kvdb + ?Sized> Writer<'k, K> {
@@ -207,7 +211,7 @@ impl<'k, K: Kvdb + ?Sized> Writer<'k, K> {
             pending: changes.into(),
             most: KEYS_PER_PART,
             tries_all: false,
-            is_full: false,
+            excepted: None,
         }
     }
 
@@ -271,7 +275,10 @@ impl<'k, K: Kvdb + ?Sized> Writer<'k, K> {
                 // A store may also limit the bytes of the values that one transaction replaces.
                 ErrorKind::TooLarge { .. } if count > 1 => self.most = self.most.min(count / 2),
                 ErrorKind::StorageFull if error.retry() != Retry::Ambiguous && self.can_make_room() => {
-                    self.is_full = true;
+                    // The store's history can keep the freed bytes for a while, so count them here.
+                    let written: usize = self.pending.iter().map(Change::written_bytes).sum();
+                    let freed: usize = self.pending.iter().map(|change| change.replaced_bytes).sum();
+                    self.excepted = Some(if written <= freed { Growth::Grows } else { Growth::Shrinks });
                     self.pending.make_contiguous().sort_by_key(Change::growth);
                 }
                 _ => return Err(error),
@@ -325,7 +332,7 @@ impl<'k, K: Kvdb + ?Sized> Writer<'k, K> {
     }
 
     fn can_make_room(&self) -> bool {
-        !self.is_full && self.pending.iter().any(|change| change.growth() != Growth::Grows)
+        self.excepted.is_none() && self.pending.iter().any(|change| change.growth() != Growth::Grows)
     }
 
     /// Returns how many of the pending changes belong to the next part.
@@ -359,7 +366,7 @@ impl<'k, K: Kvdb + ?Sized> Writer<'k, K> {
                 && bytes <= most_bytes
                 && ttls.len() <= TTLS_PER_PART
                 && ttls.len() + leases.len() <= self.limits.leases_per_batch
-                && (!self.is_full || Some(change.growth()) == first_growth)
+                && (self.excepted.is_none() || Some(change.growth()) == first_growth)
         };
         self.pending.iter().take(most).take_while(fits).count()
     }
@@ -368,7 +375,7 @@ impl<'k, K: Kvdb + ?Sized> Writer<'k, K> {
     fn fill(&mut self, commit: &mut Txn, count: usize) {
         let now = SystemTime::now();
         for change in self.pending.iter_mut().take(count) {
-            commit.allow_when_full = self.is_full && change.shrinks;
+            commit.allow_when_full = Some(change.growth()) <= self.excepted;
             commit.then.extend(change.op(self.kv, now));
             commit.when.extend(change.expected.condition(&change.key));
             commit.when.extend(change.requires.as_deref().cloned());

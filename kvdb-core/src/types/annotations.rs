@@ -10,6 +10,14 @@ use super::{Key, Mutex};
 /// clients with floating-point numbers can read it too, and far from small numbers, powers of two and timestamps.
 pub const OWN_FLAGS: Range<u64> = 0x1b_6b00_0000_0000..0x1b_6c00_0000_0000;
 
+/// The flags of a lock's key in [Consul's Go client](https://pkg.go.dev/github.com/hashicorp/consul/api#pkg-constants), which
+/// `consul lock` uses.
+pub const LOCK_FLAGS: u64 = 0x2ddc_cbc0_58a5_0c18;
+
+/// The flags of a semaphore's keys in that client. Each contender has a leased key, and the permanent key `.lock` beside them lists
+/// the holders.
+pub(crate) const SEMAPHORE_FLAGS: u64 = 0xe0f6_9a2b_aa41_4de0;
+
 /// A fact about a listed key that only some stores have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]

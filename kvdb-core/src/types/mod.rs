@@ -35,7 +35,8 @@ mod value;
 mod watch;
 
 pub use admin::{AdminReply, AdminRequest, MemberInfo, PermissionType, UserGrant};
-pub use annotations::{Annotation, Annotations, OWN_FLAGS};
+pub(crate) use annotations::SEMAPHORE_FLAGS;
+pub use annotations::{Annotation, Annotations, LOCK_FLAGS, OWN_FLAGS};
 pub use attachment::Attachment;
 pub use batch::{Batch, Entry, Fetched, Guard, Op, OpResult, Outcome, Page, Read, Scan};
 pub use call::{

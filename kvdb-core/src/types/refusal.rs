@@ -23,8 +23,10 @@ pub enum Refusal {
     EnclosingDomain {
         /// The dump's domain.
         domain: String,
-        /// The dump's directory that has the keys of the handle's domain.
-        directory: String,
+        /// The directories to select in that domain.
+        directories: Vec<String>,
+        /// The keys to select in that domain.
+        keys: Vec<String>,
     },
     /// The handle of a server has no domain, so it reaches the keys of every application.
     NoDomain,

@@ -1,6 +1,6 @@
 //! Tests restoring a domain from a dump (contract 13.41), and snapshots of a past revision.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use kvdb_core::prelude::*;
 use kvdb_core::recipes::{Dump, DumpWriter, Restore};
@@ -21,6 +21,7 @@ tests! {
     }
     Simulator {
         "13.41 a dump that records no directories deletes only in those that the caller names" => version_1;
+        "13.41 a key that is kept alive does not fail a restore during which it expires in the dump", needs(TTL) => kept_alive;
     }
 }
 
@@ -239,5 +240,25 @@ async fn version_1(ctx: Ctx) -> Proof {
     ensure_eq!(kv.list("").names().await?, ["a/1", "b/1"]);
     Restore::new(&kv, backup).directory("").run().await?;
     ensure_eq!(kv.list("").names().await?, ["a/1"]);
+    Ok(())
+}
+
+async fn kept_alive(ctx: Ctx) -> Proof {
+    let kv = ctx.open().await?;
+    kv.put("member", "alive").ttl(Duration::from_secs(3_600)).await?;
+    let mut backup = dump(&kv).await?;
+    kv.put("added", "bad").await?;
+    // Expiries are on the wall clock. If the machine stalls until then, the plan is refused, and the wait is doubled.
+    for wait in (0..10).map(|round| Duration::from_millis(50 << round)) {
+        backup.pairs[0].expires_at = Some(SystemTime::now() + wait);
+        let restore = Restore::new(&kv, backup.clone());
+        let plan = restore.preview().await?;
+        if plan.check().is_ok() {
+            std::thread::sleep(wait);
+            plan.run().await?;
+            break;
+        }
+    }
+    ensure_eq!(kv.list("").names().await?, ["member"]);
     Ok(())
 }

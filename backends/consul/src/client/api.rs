@@ -7,6 +7,7 @@ use base64::Engine as _;
 use base64::display::Base64Display;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use kvdb_core::backend::LOCK_FLAGS;
 use kvdb_core::{Entry, Error, ErrorKind, LeaseId, Revision};
 use serde::de::{self, Deserializer};
 use serde::{Deserialize, Serialize, Serializer};
@@ -35,9 +36,7 @@ impl Item {
     /// Returns whether the key is a lock from Consul's Go client that nobody holds. Data keys have different flags or
     /// have never been locked.
     pub(crate) fn is_abandoned_lock(&self) -> bool {
-        /// `LockFlagValue` of `github.com/hashicorp/consul/api`.
-        const LOCK: u64 = 0x2ddc_cbc0_58a5_0c18;
-        self.flags == LOCK && self.lock_index > 0 && self.holder().is_none()
+        self.flags == LOCK_FLAGS && self.lock_index > 0 && self.holder().is_none()
     }
 
     /// The session that holds the key.

@@ -5,7 +5,7 @@ use std::io::{BufReader, Read};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use kvdb::backend::OWN_FLAGS;
+use kvdb::backend::{LOCK_FLAGS, OWN_FLAGS};
 use kvdb::{KvPair, key_text};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -28,14 +28,12 @@ struct Entry {
     _others: BTreeMap<String, IgnoredAny>,
 }
 
-/// The flags that `consul lock` and Consul's Go client set on the key of a lock. An export does not name sessions.
-const LOCK_FLAGS: u64 = 0x2ddc_cbc0_58a5_0c18;
-
 pub(super) fn read(from: &mut dyn Read, each: Sink<'_>) -> Result<(), String> {
     let damaged = |error| format!("it is not a whole output of `consul kv export`: {error}");
     array::read(BufReader::new(from), damaged, &mut |Entry { key, flags, value, .. }| {
         let value = value_from_base64(&key, &value.unwrap_or_default())?;
         let key = key_text::from_bytes(key.as_bytes()).into_owned();
+        // An export does not name sessions, so only the flags show that a key is a lock.
         let item = Item::new(key, value, Expiry::unknown_if(flags == LOCK_FLAGS));
         each(Item { flags: (!OWN_FLAGS.contains(&flags)).then_some(flags), ..item });
         Ok(())

@@ -76,8 +76,11 @@ impl App {
     }
 
     pub(crate) fn undo(&self, restored: &Ran) {
-        let script =
-            format!("kvdb() {{ \"$0\" \"$@\"; }}\n{} --yes", restored.json().get("undo").unwrap().as_str().unwrap());
+        self.run_undo(restored.json().get("undo").unwrap().as_str().unwrap());
+    }
+
+    pub(crate) fn run_undo(&self, command: &str) {
+        let script = format!("kvdb() {{ \"$0\" \"$@\"; }}\n{command} --yes");
         let mut shell = Command::new("sh");
         let output = shell.args(["-c", &script]).arg(binary()).current_dir(self.kvdb.path("")).output().unwrap();
         assert!(output.status.success(), "{script}: {output:?}");

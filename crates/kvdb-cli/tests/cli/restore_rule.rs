@@ -26,7 +26,7 @@ impl App {
     /// Returns each key of a new snapshot, with its value.
     fn dumped(&self) -> Vec<String> {
         let dump = self.run("snapshot --allow-empty").json();
-        dump["pairs"].as_array().unwrap().iter().map(|pair| format!("{}={}", pair["key"], pair["value"])).collect()
+        dump.get("pairs").unwrap().as_array().unwrap().iter().map(|pair| format!("{}={}", pair["key"], pair["value"])).collect()
     }
 }
 
@@ -106,6 +106,7 @@ fn an_empty_argument_changes_no_keys() {
     app.kvdb.ok(&["--store", "redb:other.redb", "put", "c", "1"]);
     app.kvdb.fails(2, &["mirror", "redb:other.redb", &app.uri, "--once", "--delete", "--prefix", ""]);
     assert_eq!(app.kvdb.run_with(&app.arguments("txn"), b"\ndel \"\" --prefix\n").code, 2);
+    app.kvdb.fails(2, &["--store", &app.uri, "queue", "drop", "", "--all"]);
     let trimming = format!("{}&trim_slashes=true", app.uri);
     app.kvdb.fails(2, &["--store", &trimming, "restore", "backup.json", "--yes", "--prefix", "/"]);
     assert_eq!(app.ok("ls"), "a\tbad\nb\tbad\n");
@@ -161,6 +162,7 @@ fn a_snapshot_of_the_whole_store_is_not_moved_into_one_of_its_domains() {
     let refused = app.run("restore all.json --yes");
     assert!(refused.code != 0 && !refused.err.contains("--from-domain"), "{refused:?}");
     assert!(refused.err.contains("--whole-store --prefix app"), "{refused:?}");
+    app.assert_refused("restore all.json --yes --key a", "--whole-store --key app/a");
     let mut other = app.kvdb.start(&["--domain", "other", "lock", "job", "--", "sh", "-c", "echo up; exec sleep 600"]);
     assert_eq!(other.line(), "up");
     assert_eq!(app.kvdb.run(&["restore", "all.json", "--yes"]).code, 1);
@@ -172,7 +174,7 @@ fn a_snapshot_of_the_whole_store_is_not_moved_into_one_of_its_domains() {
 
 fn start_redis() -> (Redis, App) {
     let server = Redis::start(RedisSetup::default()).unwrap();
-    let app = App::changed(&format!("redis://{}?recovery_delay=0s&history_bytes=1048576&", server.endpoints()[0]));
+    let app = App::changed(&format!("redis://{}?recovery_delay=0s&history_bytes=1048576&", server.endpoints().concat()));
     (server, app)
 }
 
@@ -228,6 +230,48 @@ fn a_full_redis_is_restored_if_that_frees_its_memory() {
 
 #[test]
 #[ignore = "needs: servers; run: gate"]
+fn a_full_redis_is_restored_although_its_history_keeps_the_freed_bytes() {
+    let (server, app) = start_redis();
+    app.all(&["del a", "put junk more-bytes-than-the-restore-writes"]);
+    server.redis(0, &["CONFIG", "SET", "maxmemory", "1"]).unwrap();
+    app.ok("restore backup.json --yes");
+    assert_eq!(app.ok("ls"), "a\tgood\n");
+}
+
+#[test]
+#[ignore = "needs: servers; run: gate"]
+fn an_interrupted_restore_is_remembered_until_it_is_finished_or_undone() {
+    let (server, app) = start_redis();
+    fs::create_dir(app.kvdb.path("copies")).unwrap();
+    app.all(&[
+        "put other/a 1",
+        "snapshot other.json --prefix other",
+        "put data/a long-and-good",
+        "snapshot data.json --prefix data",
+    ]);
+    let stop_halfway = || {
+        app.all(&["put data/a x", "put data/b x"]);
+        server.redis(0, &["CONFIG", "SET", "maxmemory", "1"]).unwrap();
+        let stopped = app.run("restore data.json --yes --save-in copies");
+        server.redis(0, &["CONFIG", "SET", "maxmemory", "0"]).unwrap();
+        assert!(stopped.code != 0 && app.ok("ls data") == "data/a\tx\n", "{stopped:?}");
+        stopped.err.lines().find_map(|line| line.split_once("or undo it with: ")).unwrap().1.to_owned()
+    };
+    let undo = stop_halfway();
+    app.run_undo(&undo);
+    app.ok("del data/b");
+    app.undo(&app.run("--json restore data.json --yes --save-in copies"));
+    assert_eq!(app.ok("ls data"), "data/a\tx\n");
+
+    stop_halfway();
+    app.ok("restore other.json --yes --save-in copies");
+    app.undo(&app.run("--json restore data.json --yes --save-in copies"));
+    assert_eq!(app.ok("ls data"), "data/a\tx\ndata/b\tx\n");
+    assert_eq!(app.files("before-restore"), [] as [PathBuf; 0]);
+}
+
+#[test]
+#[ignore = "needs: servers; run: gate"]
 fn the_lock_of_another_program_is_neither_overwritten_nor_restored() {
     let server = Etcd::start(EtcdSetup::default()).unwrap();
     let app = App::changed(&format!("{}?", server.uri()));
@@ -278,17 +322,24 @@ fn consuls_flags_are_kept_and_its_locks_are_spared() {
     fs::write(app.kvdb.path("listing.json"), listing.replace(r#""Key":"app/"#, r#""Key":""#)).unwrap();
     assert!(app.ok("import listing.json").starts_with("imported 0 keys"));
 
-    let session = call("PUT", "/v1/session/create", r#"{"TTL": "600s"}"#)["ID"].as_str().unwrap().to_owned();
-    assert_eq!(call("PUT", &format!("/v1/kv/app/leader?acquire={session}"), "theirs"), true);
+    let session = |body| call("PUT", "/v1/session/create", body)["ID"].as_str().unwrap().to_owned();
+    assert_eq!(call("PUT", &format!("/v1/kv/app/leader?acquire={}", session("{}")), "theirs"), true);
+    let contender = format!("/v1/kv/app/lock/1?flags={SEMAPHORE}&acquire={}", session(r#"{"TTL": "600s"}"#));
+    assert_eq!(call("PUT", &contender, ""), true);
+    call("PUT", &format!("/v1/kv/app/lock/.lock?flags={SEMAPHORE}"), "held");
+    app.ok("snapshot held.json --prefix lock");
     app.ok("put small bad --ttl 1h");
     let restored = app.run("--json restore backup.json --yes --overwrite-leased");
-    assert_eq!(restored.json()["leased"], json!(["leader"]));
+    assert_eq!(restored.json()["leased"], json!(["lock/1", "lock/.lock", "leader"]));
+    assert_eq!(app.ok("get lock/.lock"), "held");
+    app.all(&["del lock/1", "restore held.json --yes"]);
+    assert_eq!(app.run("get lock/1").code, 3);
     assert!(app.ok("get small") == "good" && flags("small") == 42 && !app.is_leased("small"));
 }
 
 fn start_plain_zookeeper() -> (ZooKeeper, App) {
     let server = ZooKeeper::start(ZooKeeperSetup::default()).unwrap();
-    let app = App::new(&format!("zk://{}?layout=plain&", server.endpoints()[0]));
+    let app = App::new(&format!("zk://{}?layout=plain&", server.endpoints().concat()));
     (server, app)
 }
 

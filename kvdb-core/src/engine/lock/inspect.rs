@@ -12,17 +12,18 @@ use super::{Locks, delete_if_ours};
 use crate::engine::Engine;
 use crate::engine::domain::Domain;
 use crate::engine::feed::ResumingFeed;
-use crate::types::LockState;
+use crate::types::{LOCK_FLAGS, LockState, SEMAPHORE_FLAGS};
 use crate::{
     Capabilities, Changes, Entry, ErrorKind, Key, KeyRange, KvPair, LeaseId, LockHolder, LockLayout, OnGap, Outcome,
     Result, Revision, Target, WatchSpec,
 };
 
-/// Returns whether a pair is the key of a lock in the layout of etcd's clients or of portworx/kvdb.
+/// Returns whether a pair is the key of a lock in the layout of etcd's clients, Consul's clients or portworx/kvdb.
 pub(crate) fn is_lock_key(pair: &KvPair) -> bool {
-    pair.lease
-        .as_ref()
-        .is_some_and(|lease| etcd_lock_name(&pair.key, lease).is_some() || named_locker(&pair.value).is_some())
+    let Some(lease) = &pair.lease else { return false };
+    etcd_lock_name(&pair.key, lease).is_some()
+        || matches!(pair.flags, Some(LOCK_FLAGS | SEMAPHORE_FLAGS))
+        || named_locker(&pair.value).is_some()
 }
 
 /// Returns the name of the lock in the `etcd` layout that has a waiter with this key and lease.

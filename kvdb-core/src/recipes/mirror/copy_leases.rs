@@ -171,11 +171,13 @@ impl CopyLeases {
     /// Returns the TTL of a lease of the source, or `None` if that lease has ended.
     async fn original_ttl(&self, lease: LeaseId) -> Result<(LeaseId, Option<Duration>)> {
         let options = CallOptions { asks_for_expiry: true, ..CallOptions::default() };
+        let assumed = UNKNOWN_TTL.max(self.route.from.limits().ttl_min);
         let ttl = match self.route.from.lease_info(&lease, options).await {
+            Ok(info) if info.granted == Duration::MAX => Some(assumed),
             Ok(info) => Some(info.granted),
             Err(error) if error == ErrorKind::LeaseNotFound => None,
             Err(error) if matches!(error.kind(), ErrorKind::Unsupported(_) | ErrorKind::PermissionDenied) => {
-                Some(UNKNOWN_TTL.max(self.route.from.limits().ttl_min))
+                Some(assumed)
             }
             Err(error) => return Err(error),
         };

@@ -3,15 +3,19 @@
 use std::collections::{BTreeSet, HashSet};
 use std::time::SystemTime;
 
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+
 use super::Restore;
 use super::scope::{Scope, below, find};
 use crate::backend::details;
 use crate::engine::for_recipes::is_lock_key;
+use crate::ext::expiry::CONCURRENT_READS;
 use crate::ext::writer::{Change, Expected, Value};
 use crate::key_text::{escape, order};
 use crate::recipes::sorted::Sorted;
 use crate::recipes::{LeasedKeys, Lifetime, MirrorAction, Queue, read_expiries};
-use crate::{Bytes, CallOptions, Error, KvPair, Kvdb as _, Result, Revision};
+use crate::types::SEMAPHORE_FLAGS;
+use crate::{Bytes, CallOptions, Error, Handle, KvPair, Kvdb as _, LeaseId, ListOptions, Result, Revision, Target};
 
 /// How many keys are read between two reports of the progress.
 const KEYS_PER_REPORT: u64 = 1_000;
@@ -63,6 +67,8 @@ struct Comparison<'a, 's> {
     now: SystemTime,
     has_flags: bool,
     tree: Option<Tree>,
+    /// The keys that list the holders of Consul's semaphores, if these have contenders.
+    semaphores: HashSet<String>,
     differences: Differences<'a>,
 }
 
@@ -81,14 +87,16 @@ impl Difference {
 }
 
 impl<'a> Differences<'a> {
-    pub(super) async fn read(restore: &'a Restore, scope: &Scope<'a>) -> Result<Self> {
+    /// Compares the store with the dump as it is at the time `now`, when some of its keys may have expired.
+    pub(super) async fn read(restore: &'a Restore, scope: &Scope<'a>, now: SystemTime) -> Result<Self> {
         let info = restore.kv.info();
         let mut comparison = Comparison {
             restore,
             scope,
-            now: SystemTime::now(),
+            now,
             has_flags: info.has_detail(details::KEY_FLAGS),
             tree: info.has_detail(details::KEYS_FORM_TREE).then(Tree::default),
+            semaphores: HashSet::new(),
             differences: Self::default(),
         };
         for directory in &scope.directories {
@@ -97,6 +105,7 @@ impl<'a> Differences<'a> {
         for key in &scope.single_keys {
             comparison.compare_key(key).await?;
         }
+        comparison.spare_semaphores();
         comparison.check_replaced_leases().await?;
         comparison.fit_into_tree();
         let mut differences = comparison.differences;
@@ -148,8 +157,8 @@ impl<'a> Comparison<'a, '_> {
 
     async fn compare_key(&mut self, key: &str) -> Result<()> {
         let kv = &self.restore.kv;
-        let options = crate::ListOptions { for_backup: true, ..crate::ListOptions::default() };
-        let listing = kv.list_opts(crate::Target::Key(key), options).await?.collect().await?;
+        let options = ListOptions { for_backup: true, ..ListOptions::default() };
+        let listing = kv.list_opts(Target::Key(key), options).await?.collect().await?;
         let found = listing.pairs.first();
         self.add(key, find(&self.restore.dump.pairs, key), found);
         self.note_revision(listing.revision);
@@ -173,6 +182,9 @@ impl<'a> Comparison<'a, '_> {
 
     /// Plans one key, given its pairs in the dump and in the store.
     fn add(&mut self, key: &str, dumped: Option<&'a KvPair>, found: Option<&KvPair>) {
+        if found.is_some_and(|found| found.flags == Some(SEMAPHORE_FLAGS) && found.is_leased()) {
+            self.semaphores.extend(key.rsplit_once('/').map(|(semaphore, _)| format!("{semaphore}/.lock")));
+        }
         let change = self.decide(key, dumped, found);
         if let Some(tree) = &mut self.tree {
             tree.present.extend(found.map(|found| found.key.clone()));
@@ -239,7 +251,6 @@ impl<'a> Comparison<'a, '_> {
         lifetime: Lifetime,
     ) -> Option<Change> {
         let Some(found) = found else { return Some(Change::new(key.to_owned(), Some(value?), Expected::Absent)) };
-        let mut shrinks = false;
         if let Some(value) = &mut value {
             let has_same_flags = !self.has_flags || value.flags.is_none() || value.flags == found.flags;
             if value.bytes == found.value && has_same_flags && lifetime == Lifetime::Permanent && !found.is_leased() {
@@ -247,11 +258,10 @@ impl<'a> Comparison<'a, '_> {
             }
             // A dump from another store, or from an earlier release, doesn't tell which flags the key had.
             value.flags = value.flags.or(found.flags.filter(|flags| *flags != 0));
-            shrinks = value.bytes.len() < found.value.len();
         }
         let is_empty_znode = self.tree.is_some() && found.value.is_empty() && !found.is_leased();
         let expected = if is_empty_znode { Expected::Empty } else { Expected::WrittenAt(found.modified_index) };
-        Some(Change { shrinks, ..Change::new(key.to_owned(), value, expected) })
+        Some(Change { replaced_bytes: key.len() + found.value.len(), ..Change::new(key.to_owned(), value, expected) })
     }
 
     /// Reads when the leased keys that are to be replaced expire, and withdraws the changes that must not be made.
@@ -262,22 +272,30 @@ impl<'a> Comparison<'a, '_> {
         let mut pairs: Vec<KvPair> =
             replacing.iter().filter_map(|difference| difference.found.as_deref()).cloned().collect();
         read_expiries(kv, &mut pairs).await?;
+        let leases: BTreeSet<&LeaseId> =
+            pairs.iter().filter(|_| self.has_flags).filter_map(|pair| pair.lease.as_ref()).collect();
+        let reads: Vec<_> = leases.into_iter().map(|lease| foreign_lease(kv, lease.clone())).collect();
+        let foreign: HashSet<Option<LeaseId>> =
+            stream::iter(reads).buffer_unordered(CONCURRENT_READS).try_collect().await?;
         for (difference, found) in replacing.into_iter().zip(pairs) {
-            if let Lifetime::Impossible(_) = LeasedKeys::Expire.lifetime(&found, kv, self.now) {
-                irreversible.push(found.key);
-            } else if self.has_flags
-                && let Some(lease) = &found.lease
-                && kv
-                    .lease_info(lease, CallOptions { asks_for_expiry: true, ..CallOptions::default() })
-                    .await?
-                    .is_foreign_lock
-            {
+            if found.lease.is_some() && foreign.contains(&found.lease) {
                 spared.push(found.key);
+            } else if let Lifetime::Impossible(_) = LeasedKeys::Expire.lifetime(&found, kv, SystemTime::now()) {
+                irreversible.push(found.key);
             } else {
                 changes.push(Difference { found: Some(Box::new(found)), ..difference });
             }
         }
         Ok(())
+    }
+
+    /// Treats the permanent key of each semaphore that has contenders like their leased keys.
+    fn spare_semaphores(&mut self) {
+        let Restore { leased, live, overwrites_leased, .. } = self.restore;
+        let Differences { changes, spared, contested, .. } = &mut self.differences;
+        let list = if *live || *overwrites_leased || *leased == LeasedKeys::Skip { spared } else { contested };
+        let in_use = changes.extract_if(.., |difference| self.semaphores.contains(&difference.change.key));
+        list.extend(in_use.map(|difference| difference.change.key));
     }
 
     /// Empties the keys that have to stay as parents, instead of deleting them.
@@ -293,6 +311,14 @@ impl<'a> Comparison<'a, '_> {
         });
         let is_new = |parent: &&String| self.scope.is_in_directories(parent) && !tree.present.contains(*parent);
         new_parents.extend(tree.parents.iter().filter(is_new).cloned());
+    }
+}
+
+/// Returns the lease if another program locks its keys with it.
+async fn foreign_lease(kv: &Handle, lease: LeaseId) -> Result<Option<LeaseId>> {
+    match kv.lease_info(&lease, CallOptions { asks_for_expiry: true, ..CallOptions::default() }).await {
+        Err(error) if error.is_transient() => Err(error),
+        info => Ok(info.is_ok_and(|info| info.is_foreign_lock).then_some(lease)),
     }
 }
 

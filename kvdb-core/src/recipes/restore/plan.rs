@@ -21,6 +21,8 @@ const NAMED: usize = 20;
 pub struct RestorePlan<'a> {
     restore: &'a Restore,
     scope: Scope<'a>,
+    /// When the plan was made. The verification uses this time too, so that no key differs only because time has passed.
+    time: SystemTime,
     differences: Differences<'a>,
     /// The processes that are using the domain.
     users: Vec<String>,
@@ -36,14 +38,15 @@ impl<'a> RestorePlan<'a> {
             return Err(Error::invalid(message));
         }
         let scope = Scope::of(restore)?;
-        let differences = Differences::read(restore, &scope).await?;
+        let time = SystemTime::now();
+        let differences = Differences::read(restore, &scope, time).await?;
         selection::check(restore, &differences).await?;
         let users = if restore.live {
             Vec::new()
         } else {
             [lock_holders(restore, &scope).await?, differences.claims.clone()].concat()
         };
-        Ok(Self { restore, scope, differences, users, earlier: Dump::default() })
+        Ok(Self { restore, scope, time, differences, users, earlier: Dump::default() })
     }
 
     /// Returns each key that the restore would create, overwrite or delete.
@@ -80,10 +83,13 @@ impl<'a> RestorePlan<'a> {
         }
         let error =
             Error::new(ErrorKind::NotEmpty, format!("the domain is in use: {}", some_of(&self.users, String::clone)));
+        if self.restore.overwrites_leased {
+            return Err(error.with_advice("stop these processes before you overwrite leased keys"));
+        }
         Err(error.refused(Refusal::InUse, "stop these processes, or allow this with `live()`"))
     }
 
-    /// Makes the checks with which [`RestorePlan::run`] begins. Each error has a [`Refusal`].
+    /// Makes the checks with which [`RestorePlan::run`] begins. See also [`Error::refusal`].
     ///
     /// # Errors
     /// - `NotEmpty`: The domain is [in use](RestorePlan::check_idle), or a key that has a lease now differs from the dump. With
@@ -176,7 +182,7 @@ impl<'a> RestorePlan<'a> {
     /// If you drop the future, some changes may have been written.
     pub async fn run(self) -> Result<Restored> {
         self.check()?;
-        write::apply(self.restore, &self.scope, self.differences.changes).await
+        write::apply(self.restore, &self.scope, self.time, self.differences.changes).await
     }
 }
 

@@ -153,9 +153,12 @@ fn check_domain(restore: &Restore) -> Result<()> {
             && !below(&restore.dump.pairs, inner).is_empty()
         {
             let reason = format!("{reason}, so its keys for this domain begin with `{}`", escape(inner));
-            let advice =
-                format!("open the store with {}, and select `directory({})`", describe(recorded), escape(inner));
-            let refusal = Refusal::EnclosingDomain { domain: recorded.to_owned(), directory: inner.to_owned() };
+            let advice = format!("open the store with {}, and select them with that prefix", describe(recorded));
+            let inside = |names: &[String]| Vec::from_iter(names.iter().map(|name| format!("{inner}{name}")));
+            let has_selection = !restore.directories.is_empty() || !restore.keys.is_empty();
+            let directories = if has_selection { inside(&restore.directories) } else { vec![inner.to_owned()] };
+            let refusal =
+                Refusal::EnclosingDomain { domain: recorded.to_owned(), directories, keys: inside(&restore.keys) };
             return Err(Error::invalid(reason).refused(refusal, &advice));
         }
         if is_server && theirs.starts_with(&*ours) && theirs != ours {

@@ -28,6 +28,11 @@ pub(super) async fn check(restore: &Restore, differences: &Differences<'_>) -> R
 }
 
 async fn refusal(restore: &Restore, name: &str, lacks: &str) -> Error {
+    if restore.dump.keys.is_some() {
+        let message =
+            "this safety copy has only the keys that its restore changed, and none of them matches; use a snapshot";
+        return Error::new(ErrorKind::NotFound, message).with_key(name);
+    }
     let error = Error::new(ErrorKind::NotFound, format!("neither the snapshot nor the store {lacks}")).with_key(name);
     match meant(restore, name).await {
         Some(Meant::Key(key)) => {

@@ -34,7 +34,12 @@ struct Commit {
     revision: Revision,
 }
 
-pub(super) async fn apply(restore: &Restore, scope: &Scope<'_>, differences: Vec<Difference>) -> Result<Restored> {
+pub(super) async fn apply(
+    restore: &Restore,
+    scope: &Scope<'_>,
+    planned: SystemTime,
+    differences: Vec<Difference>,
+) -> Result<Restored> {
     if differences.is_empty() {
         return Ok(Restored::default());
     }
@@ -63,7 +68,7 @@ pub(super) async fn apply(restore: &Restore, scope: &Scope<'_>, differences: Vec
     if restore.live {
         verify_own_writes(kv, &commits, &epoch).await?;
     } else {
-        verify_scope(restore, scope).await?;
+        verify_scope(restore, scope, planned).await?;
     }
     Ok(restored)
 }
@@ -118,8 +123,8 @@ async fn without_changed_keys(
 }
 
 /// Fails if a key of the scope still differs from the dump.
-async fn verify_scope(restore: &Restore, scope: &Scope<'_>) -> Result<()> {
-    let Differences { changes, contested, irreversible, .. } = Differences::read(restore, scope).await?;
+async fn verify_scope(restore: &Restore, scope: &Scope<'_>, planned: SystemTime) -> Result<()> {
+    let Differences { changes, contested, irreversible, .. } = Differences::read(restore, scope, planned).await?;
     let differing =
         changes.into_iter().filter(|difference| difference.found.is_some() || !may_have_expired(&difference.change));
     refuse_changes(&Vec::from_iter(

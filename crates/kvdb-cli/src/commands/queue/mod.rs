@@ -64,7 +64,7 @@ pub(crate) struct Queue {
 enum Action {
     /// Add a job and print its id
     Put {
-        #[arg(value_parser = key::parse)]
+        #[arg(value_parser = key::parse_non_empty)]
         name: String,
         /// The job; `-` reads it from stdin
         #[arg(allow_negative_numbers = true)]
@@ -82,7 +82,7 @@ enum Action {
     },
     /// Print the ids and values of the jobs that failed too often; stderr has the time and the exit status of each
     Dead {
-        #[arg(value_parser = key::parse)]
+        #[arg(value_parser = key::parse_non_empty)]
         name: String,
     },
     /// List jobs with their states, due times, attempts and last failures, in the order in which they are due
@@ -92,7 +92,7 @@ enum Action {
     Retry(Chosen),
     /// Remove jobs that are waiting, retrying or scheduled
     Cancel {
-        #[arg(value_parser = key::parse)]
+        #[arg(value_parser = key::parse_non_empty)]
         name: String,
         #[arg(required = true, value_name = "ID")]
         ids: Vec<String>,
@@ -109,7 +109,7 @@ enum Action {
 
 #[derive(Debug, Args)]
 struct Chosen {
-    #[arg(value_parser = key::parse)]
+    #[arg(value_parser = key::parse_non_empty)]
     name: String,
     #[arg(required_unless_present = "all", conflicts_with = "all", value_name = "ID")]
     ids: Vec<String>,
@@ -120,7 +120,7 @@ struct Chosen {
 
 #[derive(Debug, Args)]
 struct Work {
-    #[arg(value_parser = key::parse)]
+    #[arg(value_parser = key::parse_non_empty)]
     name: String,
     /// End after this many runs of the command
     #[arg(long, value_name = "N")]

@@ -27,7 +27,10 @@ pub(super) struct SafetyCopies {
     marker: PathBuf,
     /// How the names of all markers for this store and domain begin.
     marker_start: String,
-    has_selection: bool,
+    /// Whether the restore covers the whole domain, and so supersedes every interrupted one.
+    is_whole: bool,
+    /// The file, if all of it is being restored. It may itself be the copy that another marker names.
+    restored: Option<PathBuf>,
     is_live: bool,
     /// The command that restores a copy, without the copy's name and the flags for leased keys.
     command: String,
@@ -48,7 +51,9 @@ impl SafetyCopies {
         let store = parse(context.uri())?.without_secrets().with_absolute_paths().reveal();
         let hash = |facts: Value| stable_hash(facts.to_string().as_bytes());
         let marker_start = format!(".kvdb-restore-{:016x}-", hash(json!([store, context.domain])));
-        let identity = hash(json!([restore.prefix, restore.key, dump.domain, dump.revision, dump.pairs.len()]));
+        let selection = json!([restore.prefix, restore.key, dump.directories, dump.keys]);
+        let identity = hash(json!([selection, dump.domain, dump.revision, dump.pairs.len()]));
+        let has_selection = !restore.prefix.is_empty() || !restore.key.is_empty();
         // KVDB_URL may have a password, which the command must neither show nor lose.
         let is_from_environment = context.store.is_some() && !context.store_is_argument;
         let mut words = vec!["kvdb".to_owned()];
@@ -56,11 +61,15 @@ impl SafetyCopies {
         words.extend(context.domain.iter().map(|domain| format!("--domain {}", quoted(domain))));
         words.push("restore".to_owned());
         words.extend(restore.whole_store.then(|| "--whole-store".to_owned()));
+        if restore.save_in != Path::new(".") {
+            words.push(format!("--save-in {}", quoted(&directory.to_string_lossy())));
+        }
         Ok(Self {
             marker: directory.join(format!("{marker_start}{identity:016x}")),
             directory,
             marker_start,
-            has_selection: !restore.prefix.is_empty() || !restore.key.is_empty(),
+            is_whole: !has_selection && dump.keys.is_none() && dump.directories == Some(vec![String::new()]),
+            restored: restore.file.canonicalize().ok().filter(|_| !has_selection),
             is_live: restore.live,
             command: words.join(" "),
         })
@@ -125,13 +134,25 @@ impl SafetyCopies {
         copy.earlier.as_ref().map_or_else(|| remove(&self.marker), |earlier| mark(&self.marker, earlier))
     }
 
-    /// Removes this restore's markers. Without a selection, it has also superseded or undone any other interrupted restore.
+    /// Removes this restore's markers, and those of the interrupted restores that it has undone or superseded.
     pub(super) fn finish(&self) -> Result<(), Failure> {
         let own = [self.marker.clone(), self.replacement_marker()];
-        let entries = self.directory.read_dir().into_iter().flatten().flatten();
-        let markers = entries.filter(|entry| entry.file_name().as_bytes().starts_with(self.marker_start.as_bytes()));
-        let mut ended = markers.map(|entry| entry.path()).filter(|marker| !self.has_selection || own.contains(marker));
-        ended.try_for_each(|marker| remove(&marker))
+        let is_undone = |marker: &Path| {
+            self.restored.is_some() && named_by(marker).and_then(|copy| copy.canonicalize().ok()) == self.restored
+        };
+        for directory in
+            [Some(self.directory.as_path()), self.restored.as_deref().and_then(Path::parent)].into_iter().flatten()
+        {
+            let entries = directory.read_dir().into_iter().flatten().flatten();
+            let markers =
+                entries.filter(|entry| entry.file_name().as_bytes().starts_with(self.marker_start.as_bytes()));
+            for marker in markers.map(|entry| entry.path()) {
+                if own.contains(&marker) || is_undone(&marker) || (self.is_whole && directory == self.directory) {
+                    remove(&marker)?;
+                }
+            }
+        }
+        Ok(())
     }
 }
 
