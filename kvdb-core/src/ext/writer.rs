@@ -19,7 +19,7 @@ use crate::{
 pub(crate) const KEYS_PER_PART: usize = 1_000;
 
 /// An allowance in bytes for the store's overhead per key, such as protocol framing.
-pub(super) const KEY_OVERHEAD: usize = 64;
+pub(crate) const KEY_OVERHEAD: usize = 64;
 
 /// The most different TTLs in a part. Their leases are granted one after another, which delays their ends.
 const TTLS_PER_PART: usize = 16;

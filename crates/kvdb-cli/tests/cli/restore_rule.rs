@@ -26,7 +26,13 @@ impl App {
     /// Returns each key of a new snapshot, with its value.
     fn dumped(&self) -> Vec<String> {
         let dump = self.run("snapshot --allow-empty").json();
-        dump.get("pairs").unwrap().as_array().unwrap().iter().map(|pair| format!("{}={}", pair["key"], pair["value"])).collect()
+        dump.get("pairs")
+            .unwrap()
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|pair| format!("{}={}", pair["key"], pair["value"]))
+            .collect()
     }
 }
 
@@ -174,7 +180,8 @@ fn a_snapshot_of_the_whole_store_is_not_moved_into_one_of_its_domains() {
 
 fn start_redis() -> (Redis, App) {
     let server = Redis::start(RedisSetup::default()).unwrap();
-    let app = App::changed(&format!("redis://{}?recovery_delay=0s&history_bytes=1048576&", server.endpoints().concat()));
+    let app =
+        App::changed(&format!("redis://{}?recovery_delay=0s&history_bytes=1048576&", server.endpoints().concat()));
     (server, app)
 }
 
@@ -393,4 +400,22 @@ fn random_trees_of_znodes_are_restored_and_undone() {
         }
         assert_eq!(app.dumped(), bad, "round {round}");
     }
+}
+
+#[test]
+#[ignore = "needs: servers; run: gate"]
+fn a_mirror_spreads_leased_keys_over_sessions_and_names_a_key_that_cannot_be_ephemeral() {
+    let (server, app) = start_plain_zookeeper();
+    let source = App::new(FILE);
+    let lease = source.ok("lease grant 1h");
+    let puts: String = (0..1_500).map(|number| format!("put s/{number} v --lease {}\n", lease.trim())).collect();
+    assert_eq!(source.kvdb.run_with(&source.arguments("txn"), format!("\n{puts}").as_bytes()).code, 0);
+    // These paths exceed what one session may own.
+    let target = format!("zk://{}/{}?layout=plain", server.endpoints().concat(), "d".repeat(400));
+    let mirror = source.kvdb.start(&["mirror", &source.uri, &target]);
+    let count = || app.kvdb.run(&["--store", &target, "ls", "--keys"]).out.lines().count();
+    until("all keys are copied", || (count() == 1_500).then_some(()));
+    source.ok("put s/0/child 1");
+    let ended = mirror.end();
+    assert!(ended.code == 2 && ended.err.contains("s/0:") && ended.err.contains("--make-permanent"), "{ended:?}");
 }

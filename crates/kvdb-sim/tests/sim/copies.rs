@@ -188,6 +188,24 @@ async fn catching_up_revives_no_key_that_has_expired() -> Result<()> {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_backlog_keeps_no_copy_alive_and_ends_none() -> Result<()> {
+    let stores = Stores::new(Profile::Postgres, Profile::Etcd)?;
+    let ending = stores.from.lease(TTL).keep_alive().await?;
+    let staying = stores.from.lease(TTL).keep_alive().await?;
+    stores.from.put("members/ending", "1").lease(&ending.id).await?;
+    stores.from.put("members/staying", "1").lease(&staying.id).await?;
+    let mirror = stores.start("mirror", |mirror| mirror).await?;
+    stores.target.delay("mirror", SECOND / 2);
+    stores.from.put_many((0..8_000).map(|number| (format!("bulk/{number}"), "1"))).await?;
+    ending.close().await?;
+    sleep(stores.bound()).await;
+    assert!(stores.to.count("bulk").await? < 8_000);
+    assert_eq!(stores.to.list("members").names().await?, ["members/staying"]);
+    mirror.abort();
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
 async fn copies_with_many_different_ttls_share_few_leases() -> Result<()> {
     let stores = Stores::new(Profile::Postgres, Profile::Etcd)?;
     for number in 0..300 {

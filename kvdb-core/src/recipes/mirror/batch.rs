@@ -83,6 +83,11 @@ impl Batch {
         room.fits(self.changes.len(), self.bytes, self.longest)
     }
 
+    /// Returns whether the batch takes more than half of a commit.
+    pub(super) fn is_large(&self, room: &Room) -> bool {
+        !room.fits(2 * self.changes.len(), 2 * self.bytes, self.longest)
+    }
+
     /// Adds a change, replacing any earlier change to the same key.
     pub(super) fn set(&mut self, key: String, value: Option<Value>, room: &Room) {
         self.bytes += room.bytes_of(&key, value.as_ref());

@@ -3,11 +3,12 @@
 //! A copy is attached to a lease of the target whose TTL is about that of its original. Copies with the same TTL share a
 //! lease, so the cost of renewals doesn't grow with their number. The mirror deletes a copy when the source deletes the key, as it
 //! does for any other key. It renews a lease only after it has reached the source, so a mirror that is stopped, frozen or
-//! disconnected leaves its copies to expire within one TTL.
+//! disconnected leaves its copies to expire within one TTL. While it works off a backlog, deletions reach it late, so it also
+//! *sweeps*: it reads the originals, and deletes the copies of those that are gone.
 //!
 //! Nothing about these leases is stored. Each pass attaches all such copies to its own leases again.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,9 +19,9 @@ use tokio::time::Instant;
 
 use super::batch::Batch;
 use super::route::Route;
-use crate::backend::sleep;
+use crate::backend::{details, sleep};
 use crate::ext::expiry::{CONCURRENT_READS, shortest_ttl};
-use crate::ext::writer::{End, Value};
+use crate::ext::writer::{End, KEY_OVERHEAD, Value};
 use crate::types::Mutex;
 use crate::{CallOptions, Capabilities, Error, ErrorKind, Kvdb as _, KvdbExt as _, LeaseId, Result};
 
@@ -36,9 +37,15 @@ const LONGEST_RENEWAL_PAUSE: Duration = Duration::from_secs(60);
 /// The pause before another attempt to reach a store.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
-/// A lease with this many bytes of key names gets no more copies. ZooKeeper limits them for each session, and every store deletes a
+/// The shortest pause between two sweeps.
+const SWEEP_PAUSE: Duration = Duration::from_secs(1);
+
+/// The most leases of the source whose TTLs are remembered.
+const REMEMBERED_TTLS: usize = 1_024;
+
+/// A lease with this many bytes of absolute key names gets no more copies. ZooKeeper limits them for each session, and every store deletes a
 /// lease's keys at once.
-const NAME_BYTES_PER_LEASE: usize = 64 << 10;
+const NAME_BYTES_PER_LEASE: usize = 128 << 10;
 
 /// Shared between the pass, which attaches copies, and the renewals. Both run in the mirror's task.
 #[derive(Clone)]
@@ -46,6 +53,7 @@ pub(super) struct CopyLeases {
     route: Route,
     attachments: Arc<Mutex<Attachments>>,
     granted: Arc<Notify>,
+    backlog: Arc<Notify>,
 }
 
 #[derive(Default)]
@@ -53,6 +61,15 @@ struct Attachments {
     leases: HashMap<LeaseId, CopyLease>,
     /// The lease of each copy, by its name in the target.
     copies: HashMap<String, LeaseId>,
+    /// The bytes that the target adds to each name.
+    name_overhead: usize,
+    /// Leases of the source that existed a moment ago. Reading one can be costly, because etcd sends all of its keys.
+    originals: HashMap<LeaseId, Original>,
+}
+
+struct Original {
+    ttl: Duration,
+    trusted_until: Instant,
 }
 
 struct CopyLease {
@@ -62,16 +79,35 @@ struct CopyLease {
 }
 
 impl Attachments {
+    fn attach(&mut self, name: String, id: &LeaseId) {
+        if let Some(lease) = self.leases.get_mut(id) {
+            lease.name_bytes += name.len() + self.name_overhead;
+            self.copies.insert(name, id.clone());
+        }
+    }
+
     fn detach(&mut self, name: &str) {
         if let Some(lease) = self.copies.remove(name).and_then(|lease| self.leases.get_mut(&lease)) {
-            lease.name_bytes -= name.len();
+            lease.name_bytes -= name.len() + self.name_overhead;
         }
     }
 }
 
 impl CopyLeases {
     pub(super) fn new(route: &Route) -> Self {
-        Self { route: route.clone(), attachments: Arc::default(), granted: Arc::default() }
+        let attachments =
+            Attachments { name_overhead: route.to.info().domain.len() + KEY_OVERHEAD, ..Attachments::default() };
+        Self {
+            route: route.clone(),
+            attachments: Arc::new(Mutex::new(attachments)),
+            granted: Arc::default(),
+            backlog: Arc::default(),
+        }
+    }
+
+    /// Notes that the mirror has more changes to write than it can keep up with.
+    pub(super) fn note_backlog(&self) {
+        self.backlog.notify_one();
     }
 
     /// Replaces the source's leases in `batch` with leases of the target.
@@ -84,22 +120,15 @@ impl CopyLeases {
         let ttls: HashMap<_, _> = stream::iter(reads).buffer_unordered(CONCURRENT_READS).try_collect().await?;
         self.delete_ended(batch, &ttls).await?;
         let info = self.route.to.info();
-        let mut by_ttl: BTreeMap<Duration, Vec<(&String, &mut Value)>> = BTreeMap::new();
         for (key, value) in batch.changes_mut() {
-            self.attachments.lock().detach(&info.stored_name(key));
-            if let Some((original, value)) = lease_of(value).and_then(|lease| ttls.get(lease)).zip(value.as_mut()) {
-                by_ttl.entry(self.copy_ttl(original.unwrap_or(UNKNOWN_TTL))).or_default().push((key, value));
-            }
-        }
-        for (ttl, copies) in by_ttl {
-            let lease = self.lease_with_room(ttl).await?;
-            let mut attachments = self.attachments.lock();
-            for (key, value) in copies {
-                let name = info.stored_name(key).into_owned();
-                attachments.leases.entry(lease.clone()).and_modify(|lease| lease.name_bytes += name.len());
-                attachments.copies.insert(name, lease.clone());
-                value.end = End::With(lease.clone());
-            }
+            let name = info.stored_name(key).into_owned();
+            self.attachments.lock().detach(&name);
+            let Some((original, value)) = lease_of(value).and_then(|lease| ttls.get(lease)).zip(value.as_mut()) else {
+                continue;
+            };
+            let lease = self.lease_with_room(self.copy_ttl(original.unwrap_or(UNKNOWN_TTL))).await?;
+            self.attachments.lock().attach(name, &lease);
+            value.end = End::With(lease);
         }
         Ok(())
     }
@@ -118,12 +147,70 @@ impl CopyLeases {
 
     /// Forgets all leases, because one has ended. Returns the error that makes the mirror write their copies again.
     pub(super) fn expired(&self) -> Error {
-        *self.attachments.lock() = Attachments::default();
+        let mut attachments = self.attachments.lock();
+        attachments.leases.clear();
+        attachments.copies.clear();
         Error::new(ErrorKind::Contention, "the copies of leased keys have expired, so the mirror writes them again")
     }
 
-    /// Renews the leases for as long as the source can be reached. Resolves only if one of them is lost.
-    pub(super) async fn renew(&self) -> Error {
+    /// Renews the leases and sweeps their copies. Resolves only if a lease is lost, or with an unrecoverable error.
+    pub(super) async fn maintain(&self) -> Error {
+        tokio::select! {
+            biased;
+            error = self.renew() => error,
+            never = self.sweep_during_backlogs() => never,
+        }
+    }
+
+    /// Returns a leased key that keeps the target from accepting `batch`, because an ephemeral znode cannot have children.
+    pub(super) async fn leased_parent(&self, batch: &Batch) -> Option<String> {
+        let to = &self.route.to;
+        for (key, value) in batch.changes().iter().filter(|_| to.info().has_detail(details::KEYS_FORM_TREE)) {
+            let mut parents = key.match_indices('/').filter_map(|(slash, _)| key.get(..slash));
+            if let Some(parent) = parents.find(|parent| self.attachments.lock().copies.contains_key(*parent)) {
+                return Some(parent.to_owned());
+            }
+            if lease_of(value).is_some() && to.list(key).limit(1).names().await.is_ok_and(|below| !below.is_empty()) {
+                return Some(key.clone());
+            }
+        }
+        None
+    }
+
+    async fn sweep_during_backlogs(&self) -> ! {
+        loop {
+            self.backlog.notified().await;
+            let began = Instant::now();
+            if let Err(error) = self.sweep().await {
+                tracing::debug!(%error, "the mirror could not check the originals of its leased copies");
+            }
+            // Leave most of the time to the backlog itself.
+            sleep(SWEEP_PAUSE.max(4 * began.elapsed())).await;
+        }
+    }
+
+    async fn sweep(&self) -> Result<()> {
+        // A trimmed name does not reveal the name of its original.
+        if self.route.target_trims() {
+            return Ok(());
+        }
+        let keys: Vec<String> = self.attachments.lock().copies.keys().cloned().collect();
+        // The copies are read first. If the pass writes one again in the meantime, its deletion fails its condition.
+        let copies = Vec::from_iter(self.route.to.get_many(keys).await?.into_iter().flatten());
+        let originals = self.route.from.get_many(copies.iter().map(|copy| &copy.key)).await?;
+        for (copy, _) in copies.iter().zip(originals).filter(|(_, original)| original.is_none()) {
+            // Only this mirror's copies have its leases, so the deletion needs no fence.
+            if copy.lease.as_ref().is_some_and(|lease| self.attachments.lock().leases.contains_key(lease)) {
+                match self.route.to.delete(&copy.key).if_unchanged(copy).await {
+                    Err(error) if !error.is_conflict() && !error.is_not_found() => return Err(error),
+                    _ => {}
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn renew(&self) -> Error {
         loop {
             let next = self.attachments.lock().leases.values().map(|lease| lease.renewal).min();
             let pause = next.map_or(LONGEST_RENEWAL_PAUSE, |next| next.saturating_duration_since(Instant::now()));
@@ -170,6 +257,10 @@ impl CopyLeases {
 
     /// Returns the TTL of a lease of the source, or `None` if that lease has ended.
     async fn original_ttl(&self, lease: LeaseId) -> Result<(LeaseId, Option<Duration>)> {
+        let began = Instant::now();
+        if let Some(known) = self.attachments.lock().originals.get(&lease).filter(|known| began < known.trusted_until) {
+            return Ok((lease, Some(known.ttl)));
+        }
         let options = CallOptions { asks_for_expiry: true, ..CallOptions::default() };
         let assumed = UNKNOWN_TTL.max(self.route.from.limits().ttl_min);
         let ttl = match self.route.from.lease_info(&lease, options).await {
@@ -181,6 +272,11 @@ impl CopyLeases {
             }
             Err(error) => return Err(error),
         };
+        let originals = &mut self.attachments.lock().originals;
+        if originals.len() >= REMEMBERED_TTLS {
+            originals.clear();
+        }
+        originals.extend(ttl.map(|ttl| (lease.clone(), Original { ttl, trusted_until: renewal_after(began, ttl) })));
         Ok((lease, ttl))
     }
 

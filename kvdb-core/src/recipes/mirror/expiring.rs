@@ -23,7 +23,8 @@ use crate::{KvPair, KvdbExt as _, Result, Revision};
 /// How many copies are read at a time. Few of them should expire before they are replaced.
 const KEYS_PER_READ: usize = 256;
 
-const CURE: &str = "leave such keys out with `skip_leased()`, or copy them as permanent keys with `make_permanent()`";
+pub(super) const CURE: &str =
+    "leave such keys out with `skip_leased()`, or copy them as permanent keys with `make_permanent()`";
 
 /// Lists the source's leased pairs.
 pub(super) async fn leased_pairs(route: &Route, at: Option<Revision>) -> Result<Vec<KvPair>> {

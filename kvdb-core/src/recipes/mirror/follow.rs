@@ -6,11 +6,13 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::batch::Batch;
+use super::expiring::CURE;
 use super::position::{Position, Witness};
 use super::run::{Run, Stop, stop_for_names_error, stop_for_source_error};
 use super::tail::Tail;
 use super::target::Target;
 use super::{MirrorReason, MirrorStage, loss, two_way};
+use crate::ext::expiry::cannot_expire;
 use crate::{
     Capabilities, Error, ErrorKind, Handle, Kvdb, ListOptions, LockGuard, Refusal, Result, Revision, Snapshot,
     WatchOptions, WatchStart,
@@ -121,11 +123,20 @@ impl Run {
     /// Commits a batch with a position, and adds it to the progress.
     async fn commit(&mut self, target: &mut Target, mut batch: Batch, position: &Position) -> Result<()> {
         self.copy_leases.attach(&mut batch).await?;
+        if batch.is_large(target.room()) {
+            self.copy_leases.note_backlog();
+        }
         match target
             .commit(&mut batch, &Position { omits_leased: self.leased.omits_leased(), ..position.clone() })
             .await
         {
             Err(error) if error == ErrorKind::LeaseNotFound => return Err(self.copy_leases.expired()),
+            Err(error) if matches!(error.kind(), ErrorKind::NotEmpty | ErrorKind::InvalidArgument) => {
+                let parent = self.copy_leases.leased_parent(&batch).await;
+                return Err(
+                    parent.map_or(error, |key| cannot_expire(&key, "a znode with children cannot be ephemeral", CURE))
+                );
+            }
             committed => committed?,
         }
         let (copied, deleted, bytes) = batch.counts();

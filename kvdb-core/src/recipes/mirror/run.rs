@@ -119,7 +119,7 @@ impl Run {
         let copy_leases = self.copy_leases.clone();
         let done = tokio::select! {
             biased;
-            error = copy_leases.renew() => Err(error),
+            error = copy_leases.maintain() => Err(error),
             done = self.mirror_while_locked(&lock) => done,
         };
         // A lock that cannot be released now ends with its lease.
