@@ -21,6 +21,9 @@ pub(crate) const KEYS_PER_PART: usize = 1_000;
 /// An allowance in bytes for the store's overhead per key, such as protocol framing.
 pub(crate) const KEY_OVERHEAD: usize = 64;
 
+/// About how many bytes a key takes in a store besides its name and value. This was measured on Redis 7.0, with its history.
+const STORED_KEY_OVERHEAD: usize = 300;
+
 /// The most different TTLs in a part. Their leases are granted one after another, which delays their ends.
 const TTLS_PER_PART: usize = 16;
 
@@ -276,8 +279,9 @@ impl<'k, K: Kvdb + ?Sized> Writer<'k, K> {
                 ErrorKind::TooLarge { .. } if count > 1 => self.most = self.most.min(count / 2),
                 ErrorKind::StorageFull if error.retry() != Retry::Ambiguous && self.can_make_room() => {
                     // The store's history can keep the freed bytes for a while, so count them here.
-                    let written: usize = self.pending.iter().map(Change::written_bytes).sum();
-                    let freed: usize = self.pending.iter().map(|change| change.replaced_bytes).sum();
+                    let stored = |bytes: usize| if bytes == 0 { 0 } else { bytes + STORED_KEY_OVERHEAD };
+                    let written: usize = self.pending.iter().map(|change| stored(change.written_bytes())).sum();
+                    let freed: usize = self.pending.iter().map(|change| stored(change.replaced_bytes)).sum();
                     self.excepted = Some(if written <= freed { Growth::Grows } else { Growth::Shrinks });
                     self.pending.make_contiguous().sort_by_key(Change::growth);
                 }

@@ -239,8 +239,13 @@ fn a_full_redis_is_restored_if_that_frees_its_memory() {
 #[ignore = "needs: servers; run: gate"]
 fn a_full_redis_is_restored_although_its_history_keeps_the_freed_bytes() {
     let (server, app) = start_redis();
-    app.all(&["del a", "put junk more-bytes-than-the-restore-writes"]);
+    app.fill("tiny", 100, "");
+    app.all(&["snapshot many.json --prefix tiny", "del --tree tiny --yes", "del a"]);
+    app.ok(&format!("put tiny/junk {}", "x".repeat(2_000)));
+    app.ok("put junk more-bytes-than-the-restore-writes");
     server.redis(0, &["CONFIG", "SET", "maxmemory", "1"]).unwrap();
+    // These keys have fewer bytes than the junk, but need more memory.
+    assert!(app.run("restore many.json --yes").err.contains("storage full"));
     app.ok("restore backup.json --yes");
     assert_eq!(app.ok("ls"), "a\tgood\n");
 }
@@ -253,7 +258,7 @@ fn an_interrupted_restore_is_remembered_until_it_is_finished_or_undone() {
     app.all(&[
         "put other/a 1",
         "snapshot other.json --prefix other",
-        "put data/a long-and-good",
+        &format!("put data/a {}", "good".repeat(200)),
         "snapshot data.json --prefix data",
     ]);
     let stop_halfway = || {
@@ -275,6 +280,11 @@ fn an_interrupted_restore_is_remembered_until_it_is_finished_or_undone() {
     app.undo(&app.run("--json restore data.json --yes --save-in copies"));
     assert_eq!(app.ok("ls data"), "data/a\tx\ndata/b\tx\n");
     assert_eq!(app.files("before-restore"), [] as [PathBuf; 0]);
+
+    stop_halfway();
+    app.all(&["restore data.json --yes --save-in copies --prefix data", "put data/a new"]);
+    app.undo(&app.run("--json restore data.json --yes --save-in copies"));
+    assert_eq!(app.ok("ls data"), "data/a\tnew\n");
 }
 
 #[test]
@@ -335,6 +345,7 @@ fn consuls_flags_are_kept_and_its_locks_are_spared() {
     assert_eq!(call("PUT", &contender, ""), true);
     call("PUT", &format!("/v1/kv/app/lock/.lock?flags={SEMAPHORE}"), "held");
     app.ok("snapshot held.json --prefix lock");
+    app.assert_refused("restore backup.json --yes --key lock/.lock", "--skip-leased");
     app.ok("put small bad --ttl 1h");
     let restored = app.run("--json restore backup.json --yes --overwrite-leased");
     assert_eq!(restored.json()["leased"], json!(["lock/1", "lock/.lock", "leader"]));
@@ -418,4 +429,10 @@ fn a_mirror_spreads_leased_keys_over_sessions_and_names_a_key_that_cannot_be_eph
     source.ok("put s/0/child 1");
     let ended = mirror.end();
     assert!(ended.code == 2 && ended.err.contains("s/0:") && ended.err.contains("--make-permanent"), "{ended:?}");
+
+    source.all(&["del s/0/child", "put later 1"]);
+    let mirror = source.kvdb.start(&["mirror", &source.uri, &target, "--wait", "60s"]);
+    until("the mirror has continued", || (app.kvdb.run(&["--store", &target, "get", "later"]).code == 0).then_some(()));
+    mirror.signal(Signal::TERM);
+    assert_eq!(mirror.end().code, 0);
 }

@@ -206,6 +206,20 @@ async fn a_backlog_keeps_no_copy_alive_and_ends_none() -> Result<()> {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_backlog_ends_no_copy_whose_name_the_source_would_trim() -> Result<()> {
+    let stores = Stores::new(Profile::Postgres, Profile::Etcd)?;
+    stores.from.put("members//a", "1").ttl(DAY).await?;
+    let trimming = stores.source.client_with("mirror", "", &Options::new().set("trim_slashes", true))?;
+    let mirror = tokio::spawn(Mirror::new(&trimming, &stores.target.client("mirror")?).run());
+    sleep(START).await;
+    stores.from.put_many((0..400).map(|number| (format!("bulk/{number}"), "1"))).await?;
+    sleep(TTL).await;
+    assert_eq!(stores.to.list("members").names().await?, ["members//a"]);
+    mirror.abort();
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
 async fn copies_with_many_different_ttls_share_few_leases() -> Result<()> {
     let stores = Stores::new(Profile::Postgres, Profile::Etcd)?;
     for number in 0..300 {

@@ -194,7 +194,10 @@ impl CopyLeases {
         if self.route.target_trims() {
             return Ok(());
         }
-        let keys: Vec<String> = self.attachments.lock().copies.keys().cloned().collect();
+        let mut keys: Vec<String> = self.attachments.lock().copies.keys().cloned().collect();
+        // A source with `trim_slashes` lists keys that it cannot read by their names.
+        let source = self.route.from.info();
+        keys.retain(|key| source.stored_name(key) == *key);
         // The copies are read first. If the pass writes one again in the meantime, its deletion fails its condition.
         let copies = Vec::from_iter(self.route.to.get_many(keys).await?.into_iter().flatten());
         let originals = self.route.from.get_many(copies.iter().map(|copy| &copy.key)).await?;

@@ -102,6 +102,9 @@ impl Run {
                         two_way::refuse(&self.route).await?;
                         return Err(Stop::Compare(MirrorReason::TargetChanged));
                     }
+                    Err(error) if error.refusal() == Some(&Refusal::CannotExpire) => {
+                        return Err(Stop::Compare(MirrorReason::TargetChanged));
+                    }
                     committed => committed?,
                 }
                 self.tidy(target).await?;

@@ -162,6 +162,12 @@ impl<'a> Comparison<'a, '_> {
         let found = listing.pairs.first();
         self.add(key, find(&self.restore.dump.pairs, key), found);
         self.note_revision(listing.revision);
+        if let Some(semaphore) = key.strip_suffix("/.lock").filter(|_| self.has_flags) {
+            let mut contenders = Sorted::new(kv, semaphore, None, None)?.for_restore();
+            while let Some(pair) = contenders.pop().await? {
+                self.semaphores.extend(semaphore_of(&pair));
+            }
+        }
         let children = format!("{key}/");
         if let Some(tree) = self.tree.as_mut().filter(|_| found.is_some() && !self.scope.is_in_directories(&children)) {
             let mut children = Sorted::new(kv, &children, None, None)?.for_restore();
@@ -182,9 +188,7 @@ impl<'a> Comparison<'a, '_> {
 
     /// Plans one key, given its pairs in the dump and in the store.
     fn add(&mut self, key: &str, dumped: Option<&'a KvPair>, found: Option<&KvPair>) {
-        if found.is_some_and(|found| found.flags == Some(SEMAPHORE_FLAGS) && found.is_leased()) {
-            self.semaphores.extend(key.rsplit_once('/').map(|(semaphore, _)| format!("{semaphore}/.lock")));
-        }
+        self.semaphores.extend(found.and_then(semaphore_of));
         let change = self.decide(key, dumped, found);
         if let Some(tree) = &mut self.tree {
             tree.present.extend(found.map(|found| found.key.clone()));
@@ -312,6 +316,12 @@ impl<'a> Comparison<'a, '_> {
         let is_new = |parent: &&String| self.scope.is_in_directories(parent) && !tree.present.contains(*parent);
         new_parents.extend(tree.parents.iter().filter(is_new).cloned());
     }
+}
+
+/// If the pair is a contender for one of Consul's semaphores, returns the key that lists that semaphore's holders.
+fn semaphore_of(pair: &KvPair) -> Option<String> {
+    let is_contender = pair.flags == Some(SEMAPHORE_FLAGS) && pair.is_leased();
+    is_contender.then(|| pair.key.rsplit_once('/').map_or(".lock".to_owned(), |(name, _)| format!("{name}/.lock")))
 }
 
 /// Returns the lease if another program locks its keys with it.

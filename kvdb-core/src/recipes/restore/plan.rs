@@ -73,6 +73,13 @@ impl<'a> RestorePlan<'a> {
         self.scope.is_complete
     }
 
+    /// Returns whether this key is selected, so that the restore decides whether it exists and which value it has.
+    #[must_use]
+    pub fn covers(&self, key: &str) -> bool {
+        let is_known = self.scope.is_complete || find(&self.restore.dump.pairs, key).is_some();
+        is_known && self.scope.contains(key) && self.scope.describes(key)
+    }
+
     /// Checks that no process is using the domain, unless the restore is [live](Restore::live).
     ///
     /// # Errors

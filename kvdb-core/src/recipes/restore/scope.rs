@@ -83,7 +83,7 @@ impl<'a> Scope<'a> {
         self.is_in_directories(directory) || names.any(|name| name.starts_with(directory))
     }
 
-    fn contains(&self, key: &str) -> bool {
+    pub(super) fn contains(&self, key: &str) -> bool {
         self.is_in_directories(key) || self.single_keys.binary_search_by(|single| order(single, key)).is_ok()
     }
 

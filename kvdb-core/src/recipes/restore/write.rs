@@ -8,6 +8,7 @@ use super::compare::{Difference, Differences};
 use super::plan::some_keys;
 use super::scope::Scope;
 use crate::backend::details;
+use crate::ext::expiry::{Lifetime, lifetime_until};
 use crate::ext::writer::{Change, End, Expected, Part, Writer};
 use crate::{Error, ErrorKind, Handle, KvPair, Kvdb as _, KvdbExt as _, Refusal, Result, Revision};
 
@@ -125,15 +126,18 @@ async fn without_changed_keys(
 /// Fails if a key of the scope still differs from the dump.
 async fn verify_scope(restore: &Restore, scope: &Scope<'_>, planned: SystemTime) -> Result<()> {
     let Differences { changes, contested, irreversible, .. } = Differences::read(restore, scope, planned).await?;
-    let differing =
-        changes.into_iter().filter(|difference| difference.found.is_some() || !may_have_expired(&difference.change));
+    let differing = changes
+        .into_iter()
+        .filter(|difference| difference.found.is_some() || !may_have_expired(&difference.change, &restore.kv));
     refuse_changes(&Vec::from_iter(
         differing.map(|difference| difference.change.key).chain(contested).chain(irreversible),
     ))
 }
 
-fn may_have_expired(change: &Change) -> bool {
-    matches!(change.written().map(|value| &value.end), Some(End::At(end)) if *end < SystemTime::now() + TTL_ROUNDING)
+/// Returns whether a key has so little time left that its copy has expired, or was not written.
+fn may_have_expired(change: &Change, kv: &Handle) -> bool {
+    let Some(End::At(end)) = change.written().map(|value| &value.end) else { return false };
+    lifetime_until(*end, kv, SystemTime::now() + TTL_ROUNDING) == Lifetime::LeftOut
 }
 
 /// Fails if the store has lost one of the commits, as it can in a failover. `epoch` is from before the first of them.
@@ -145,7 +149,7 @@ async fn verify_own_writes(kv: &Handle, commits: &[Commit], epoch: &Epoch) -> Re
         // Any other state than ours is either a later write, or what a loss has left. Only the store knows which.
         let differs = |(change, pair): &(&Change, &Option<KvPair>)| match (change.written(), pair) {
             (Some(value), Some(pair)) => pair.value != value.bytes,
-            (Some(_), None) => !may_have_expired(change),
+            (Some(_), None) => !may_have_expired(change, kv),
             (None, pair) => pair.is_some(),
         };
         let differing: Vec<_> = changes.iter().zip(&pairs).filter(differs).collect();

@@ -8,7 +8,7 @@ use clap::builder::RangedU64ValueParser;
 use indicatif::ProgressBar;
 use kvdb::DamagedStore;
 use kvdb::prelude::*;
-use kvdb::recipes::{Dump, Restore as Recipe, RestorePlan, Restored};
+use kvdb::recipes::{Dump, Restore as Recipe, RestorePlan};
 
 use self::report::{Destination, LeftAlone};
 use self::undo::{SafetyCopies, SafetyCopy};
@@ -129,6 +129,7 @@ impl Run for Restore {
             // Signals are caught only from here on, so that Ctrl-C ends the question.
             let mut signals = Signals::listen()?;
             let left_alone = LeftAlone::of(&plan);
+            let superseded = copies.superseded_by(&plan);
             let copy = copies.save(&mut plan)?;
             if let Some(copy) = &copy {
                 // Say this now, because the restore may not get to its end.
@@ -138,7 +139,11 @@ impl Run for Restore {
             let restored = signals.interrupt(async { Ok(plan.run().await?) }).await;
             let has_written = progress.position() > 0;
             progress.finish_and_clear();
-            let restored = conclude(restored, has_written, &copies, copy.as_ref())?;
+            if let Err(failure) = &restored {
+                report_stop(failure, has_written, &copies, copy.as_ref())?;
+            }
+            let restored = restored?;
+            copies.finish(superseded)?;
             destination.print_result(&restored, &left_alone, copy.as_ref().map(|copy| copy.undo.as_str()), out)
         };
         context.with_store(restore).await
@@ -218,14 +223,13 @@ async fn find_damage(context: &Context, copies: &SafetyCopies) -> Result<Option<
     Ok(damaged)
 }
 
-/// Updates the markers once a restore has ended, and tells the user if it has ended halfway.
-fn conclude(
-    outcome: Result<Restored, Failure>,
+/// Tells the user if a failed restore has stopped halfway. If it has written nothing, withdraws its safety copy instead.
+fn report_stop(
+    failure: &Failure,
     has_written: bool,
     copies: &SafetyCopies,
     copy: Option<&SafetyCopy>,
-) -> Result<Restored, Failure> {
-    let Err(failure) = &outcome else { return copies.finish().and(outcome) };
+) -> Result<(), Failure> {
     let is_unchanged = !has_written && matches!(failure, Failure::Store(error) if error.retry() != Retry::Ambiguous);
     if let Some(copy) = copy.filter(|_| is_unchanged) {
         copies.withdraw(copy)?;
@@ -235,5 +239,5 @@ fn conclude(
         let undo = copy.map(|copy| format!(", or undo it with: {}", copy.undo)).unwrap_or_default();
         note(&format!("{cause}: the domain {state} half restored; run the same command again to finish it{undo}"));
     }
-    outcome
+    Ok(())
 }

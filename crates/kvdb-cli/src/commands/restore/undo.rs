@@ -27,10 +27,8 @@ pub(super) struct SafetyCopies {
     marker: PathBuf,
     /// How the names of all markers for this store and domain begin.
     marker_start: String,
-    /// Whether the restore covers the whole domain, and so supersedes every interrupted one.
-    is_whole: bool,
-    /// The file, if all of it is being restored. It may itself be the copy that another marker names.
-    restored: Option<PathBuf>,
+    /// The directory of the file that is being restored. If that file is a safety copy, its marker is there.
+    file_directory: Option<PathBuf>,
     is_live: bool,
     /// The command that restores a copy, without the copy's name and the flags for leased keys.
     command: String,
@@ -53,7 +51,6 @@ impl SafetyCopies {
         let marker_start = format!(".kvdb-restore-{:016x}-", hash(json!([store, context.domain])));
         let selection = json!([restore.prefix, restore.key, dump.directories, dump.keys]);
         let identity = hash(json!([selection, dump.domain, dump.revision, dump.pairs.len()]));
-        let has_selection = !restore.prefix.is_empty() || !restore.key.is_empty();
         // KVDB_URL may have a password, which the command must neither show nor lose.
         let is_from_environment = context.store.is_some() && !context.store_is_argument;
         let mut words = vec!["kvdb".to_owned()];
@@ -68,8 +65,7 @@ impl SafetyCopies {
             marker: directory.join(format!("{marker_start}{identity:016x}")),
             directory,
             marker_start,
-            is_whole: !has_selection && dump.keys.is_none() && dump.directories == Some(vec![String::new()]),
-            restored: restore.file.canonicalize().ok().filter(|_| !has_selection),
+            file_directory: restore.file.canonicalize().ok().and_then(|file| Some(file.parent()?.to_owned())),
             is_live: restore.live,
             command: words.join(" "),
         })
@@ -107,7 +103,7 @@ impl SafetyCopies {
             return Ok(None);
         }
         if let Some(earlier) = &earlier {
-            plan.continue_after(read_snapshot(earlier, Limits { megabytes: Some(usize::MAX) }, "continue after")?);
+            plan.continue_after(read_copy(earlier)?);
         }
         let time = humantime::format_rfc3339_millis(SystemTime::now()).to_string().replace(':', "");
         let path = self.directory.join(format!("before-restore-{time}.json"));
@@ -134,25 +130,22 @@ impl SafetyCopies {
         copy.earlier.as_ref().map_or_else(|| remove(&self.marker), |earlier| mark(&self.marker, earlier))
     }
 
-    /// Removes this restore's markers, and those of the interrupted restores that it has undone or superseded.
-    pub(super) fn finish(&self) -> Result<(), Failure> {
-        let own = [self.marker.clone(), self.replacement_marker()];
-        let is_undone = |marker: &Path| {
-            self.restored.is_some() && named_by(marker).and_then(|copy| copy.canonicalize().ok()) == self.restored
+    /// Returns the markers of the other interrupted restores whose keys the plan covers. Running it undoes or supersedes them.
+    pub(super) fn superseded_by(&self, plan: &RestorePlan<'_>) -> Vec<PathBuf> {
+        let directories = std::iter::once(&self.directory).chain(&self.file_directory);
+        let entries = directories.filter_map(|directory| directory.read_dir().ok()).flatten().flatten();
+        let markers = entries.filter(|entry| entry.file_name().as_bytes().starts_with(self.marker_start.as_bytes()));
+        let is_covered = |marker: &PathBuf| {
+            let keys = named_by(marker).and_then(|copy| read_copy(&copy).ok()?.keys);
+            keys.is_some_and(|keys| keys.iter().all(|key| plan.covers(key)))
         };
-        for directory in
-            [Some(self.directory.as_path()), self.restored.as_deref().and_then(Path::parent)].into_iter().flatten()
-        {
-            let entries = directory.read_dir().into_iter().flatten().flatten();
-            let markers =
-                entries.filter(|entry| entry.file_name().as_bytes().starts_with(self.marker_start.as_bytes()));
-            for marker in markers.map(|entry| entry.path()) {
-                if own.contains(&marker) || is_undone(&marker) || (self.is_whole && directory == self.directory) {
-                    remove(&marker)?;
-                }
-            }
-        }
-        Ok(())
+        markers.map(|entry| entry.path()).filter(|marker| *marker != self.marker && is_covered(marker)).collect()
+    }
+
+    /// Removes this restore's markers, and the `superseded` ones.
+    pub(super) fn finish(&self, superseded: Vec<PathBuf>) -> Result<(), Failure> {
+        let markers = [self.marker.clone(), self.replacement_marker()].into_iter().chain(superseded);
+        markers.filter(|marker| marker.exists()).try_for_each(|marker| remove(&marker))
     }
 }
 
@@ -161,6 +154,10 @@ impl SafetyCopy {
         let runs = if self.earlier.is_some() { "this run and the interrupted one" } else { "the restore" };
         format!("saved the present keys in {}; to undo {runs}, run: {}", shown(&self.path), self.undo)
     }
+}
+
+fn read_copy(path: &Path) -> Result<Dump, Failure> {
+    read_snapshot(path, Limits { megabytes: Some(usize::MAX) }, "continue after")
 }
 
 fn mark(marker: &Path, copy: &Path) -> Result<(), Failure> {
