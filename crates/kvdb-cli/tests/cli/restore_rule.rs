@@ -76,6 +76,20 @@ fn the_undo_brings_back_a_permanent_key_that_the_restore_gave_a_ttl() {
 }
 
 #[test]
+fn an_unfinished_replacement_costs_no_later_restore_its_undo() {
+    // The name leaves no room for the suffix of a damaged store, so the replacement stops.
+    let name = "n".repeat(240);
+    let app = App::changed(&format!("redb:{name}?"));
+    let file = app.kvdb.path(&name);
+    let intact = fs::read(&file).unwrap();
+    fs::write(&file, [&intact[..4096], &vec![0xAB; intact.len() - 4096]].concat()).unwrap();
+    assert!(app.run("restore backup.json --replace-store --whole-store --yes").err.contains("too long"));
+    fs::write(&file, intact).unwrap();
+    app.undo(&app.run("--json restore backup.json --yes"));
+    assert_eq!(app.ok("ls"), "a\tbad\nb\tbad\n");
+}
+
+#[test]
 fn a_selection_that_matches_nothing_fails_with_a_suggestion() {
     let app = App::new(FILE);
     app.all(&["put config/db good", "put config/port good", "snapshot backup.json"]);
@@ -426,7 +440,7 @@ fn a_mirror_spreads_leased_keys_over_sessions_and_names_a_key_that_cannot_be_eph
     let mirror = source.kvdb.start(&["mirror", &source.uri, &target]);
     let count = || app.kvdb.run(&["--store", &target, "ls", "--keys"]).out.lines().count();
     until("all keys are copied", || (count() == 1_500).then_some(()));
-    source.ok("put s/0/child 1");
+    source.all(&["put permanent 1", "put s/0/child 1"]);
     let ended = mirror.end();
     assert!(ended.code == 2 && ended.err.contains("s/0:") && ended.err.contains("--make-permanent"), "{ended:?}");
 

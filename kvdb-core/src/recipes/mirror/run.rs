@@ -237,6 +237,14 @@ impl Run {
         {
             decision = Decision::Compare(MirrorReason::TargetChanged);
         }
+        // A stored position may lie before the source's deletion of a key that keeps a copy from expiring.
+        let is_resumed = matches!(decision, Decision::Resume(_));
+        let compare_if_outdated = |stop| match stop {
+            Stop::Failed(error) if is_resumed && error.refusal() == Some(&crate::Refusal::CannotExpire) => {
+                Stop::Compare(MirrorReason::TargetChanged)
+            }
+            stop => stop,
+        };
         let (position, snapshot) = match decision {
             Decision::Refuse(refusal) => {
                 self.copy(target, Comparison { refusal: Some(&refusal), ..comparison(refusal.reason()) }).await?
@@ -244,7 +252,9 @@ impl Run {
             Decision::Compare(reason) => self.copy(target, comparison(reason)).await?,
             Decision::Resume(stored) if stored.copied.is_some() => {
                 let begun = Some(self.route.upgrade(stored));
-                self.copy(target, Comparison { begun, ..comparison(MirrorReason::Resumed) }).await?
+                self.copy(target, Comparison { begun, ..comparison(MirrorReason::Resumed) })
+                    .await
+                    .map_err(compare_if_outdated)?
             }
             Decision::Resume(stored) => {
                 if stored.is_from_older_release() {
@@ -258,7 +268,7 @@ impl Run {
             tracing::warn!(target: "kvdb::notice", "{}", two_way::ADVICE);
         }
         if self.leased.policy == Policy::Renew {
-            self.copy_leased(target, &position).await?;
+            self.copy_leased(target, &position).await.map_err(compare_if_outdated)?;
         }
         let position = self.follow(target, position, snapshot, lock).await?;
         if self.leased.policy == Policy::Expire {

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use kvdb::internal::stable_hash;
-use kvdb::recipes::{Dump, RestorePlan};
+use kvdb::recipes::{Dump, MirrorAction, RestorePlan};
 use rustix::fs::{Access, access};
 use serde_json::{Value, json};
 
@@ -19,6 +19,9 @@ use crate::failure::Failure;
 use crate::files::{Staging, cannot_write, shown};
 use crate::formats::{Limits, read_snapshot};
 use crate::store::{Context, parse};
+
+/// The extension of a marker that records the replacement of a damaged store.
+const REPLACED: &str = "replaced";
 
 const BUFFER_BYTES: usize = 64 << 10;
 
@@ -79,7 +82,7 @@ impl SafetyCopies {
 
     /// The marker of a restore that has replaced a damaged store.
     fn replacement_marker(&self) -> PathBuf {
-        self.marker.with_extension("replaced")
+        self.marker.with_extension(REPLACED)
     }
 
     /// Returns whether this restore, or an interrupted run of it, has set a damaged store aside.
@@ -96,10 +99,11 @@ impl SafetyCopies {
     }
 
     /// Writes the keys that the plan changes to a new private file, and syncs it. Returns `None` if there is nothing to undo, or if
-    /// the keys from before are in a damaged store, which no restore brings back.
+    /// the plan only fills the replacement of a damaged store, whose keys no restore brings back.
     pub(super) fn save(&self, plan: &mut RestorePlan<'_>) -> Result<Option<SafetyCopy>, Failure> {
         let earlier = named_by(&self.marker);
-        if self.has_replaced() || (earlier.is_none() && plan.changes().len() == 0) {
+        let only_fills = self.has_replaced() && plan.changes().all(|(action, _)| action == MirrorAction::Create);
+        if only_fills || (earlier.is_none() && plan.changes().len() == 0) {
             return Ok(None);
         }
         if let Some(earlier) = &earlier {
@@ -130,7 +134,7 @@ impl SafetyCopies {
         copy.earlier.as_ref().map_or_else(|| remove(&self.marker), |earlier| mark(&self.marker, earlier))
     }
 
-    /// Returns the markers of the other interrupted restores whose keys the plan covers. Running it undoes or supersedes them.
+    /// Returns the markers that running the plan ends: those of replacements, and of other restores whose keys it covers.
     pub(super) fn superseded_by(&self, plan: &RestorePlan<'_>) -> Vec<PathBuf> {
         let directories = std::iter::once(&self.directory).chain(&self.file_directory);
         let entries = directories.filter_map(|directory| directory.read_dir().ok()).flatten().flatten();
@@ -139,7 +143,8 @@ impl SafetyCopies {
             let keys = named_by(marker).and_then(|copy| read_copy(&copy).ok()?.keys);
             keys.is_some_and(|keys| keys.iter().all(|key| plan.covers(key)))
         };
-        markers.map(|entry| entry.path()).filter(|marker| *marker != self.marker && is_covered(marker)).collect()
+        let is_superseded = |marker: &PathBuf| marker.extension() == Some(REPLACED.as_ref()) || is_covered(marker);
+        markers.map(|entry| entry.path()).filter(|marker| *marker != self.marker && is_superseded(marker)).collect()
     }
 
     /// Removes this restore's markers, and the `superseded` ones.
