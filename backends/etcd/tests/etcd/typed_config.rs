@@ -23,10 +23,8 @@ async fn password_file_and_batch_take_effect() {
     config.password_file = Some(file.path().to_owned());
     config.batch = true;
     let kv = open_handle("etcdv3", config.open(&etcd.endpoints()).await.unwrap(), "app", &Options::new()).unwrap();
-    let member = etcd.member(0).unwrap();
-    let service = [("grpc_service", "etcdserverpb.KV"), ("grpc_code", "OK")];
-    let requests = || member.metric_sum("grpc_server_handled_total", &service).unwrap() as u64;
-    assert_eq!(batching::requests_of_puts_and_gets(&kv, requests).await, (3, 3));
+    let requests = || crate::batching::requests_except_reads(&etcd);
+    assert_eq!(batching::requests_of_puts_and_gets(&kv, requests).await, (3, 2));
 
     let error = EtcdBackend::connect(&etcd.endpoints(), &config).await.unwrap_err();
     assert!(error == ErrorKind::InvalidConfig && error.message().contains("`EtcdConfig::open`"), "{error}");
