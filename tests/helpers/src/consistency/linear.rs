@@ -4,6 +4,9 @@
 //! A call takes effect at one moment between its invocation and its return. A call with an unknown outcome takes effect
 //! at any moment after its invocation, or never. Keys are checked one by one: a history is linearizable if that of each
 //! key is.
+//!
+//! Trying every order of the unknown calls would take too long, and two facts avoid that. A write that somebody has read took effect
+//! before that read returned. Writes that nobody has read differ only in their condition, so one order stands for all.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt;
@@ -14,6 +17,9 @@ use super::{Call, Effect, Part, Reply, Timestamp, When};
 /// The most states to search for one key. A run that needs more is an error, because it was not decided: use fewer
 /// calls per key.
 const STATES: usize = 2_000_000;
+
+/// Stands for the value of each unknown write that no call mentions.
+const UNSEEN: u64 = u64::MAX;
 
 /// What the check looked at.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -83,6 +89,26 @@ impl Item {
     }
 }
 
+/// Gives each unknown put the time by which it was read, or else the value [`UNSEEN`].
+fn narrow_unknown_puts(items: &mut [Item]) {
+    let mut read_by: HashMap<u64, Timestamp> = HashMap::new();
+    for item in items.iter() {
+        if let Reply::Done(Some(seen)) = item.reply {
+            read_by.entry(seen.id).and_modify(|time| *time = item.returned.min(*time)).or_insert(item.returned);
+        }
+        if let When::Is(id) = item.asked.0 {
+            read_by.entry(id).or_insert(Timestamp::MAX);
+        }
+    }
+    for item in items.iter_mut().filter(|item| item.reply == Reply::Unknown) {
+        let Effect::Put(id) = &mut item.asked.1 else { continue };
+        match read_by.get(id) {
+            Some(time) => item.returned = item.invoked.max(*time),
+            None => *id = UNSEEN,
+        }
+    }
+}
+
 impl fmt::Display for Item {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { client, verb, invoked, returned, asked: (when, effect), reply } = self;
@@ -91,7 +117,7 @@ impl fmt::Display for Item {
 }
 
 struct Search<'a> {
-    /// In the order of invocation: first the calls with a known outcome, then the others.
+    /// In the order of invocation: first the calls that are known to have taken effect, then the others.
     items: Vec<Item>,
     known: usize,
     names: &'a Names,
@@ -111,6 +137,7 @@ struct Frame {
 
 impl<'a> Search<'a> {
     fn new(mut items: Vec<Item>, names: &'a Names) -> Self {
+        narrow_unknown_puts(&mut items);
         items.sort_by_key(|item| (item.returned == Timestamp::MAX, item.invoked));
         let known = items.partition_point(|item| item.returned != Timestamp::MAX);
         let done = vec![0; items.len().div_ceil(64)];
@@ -141,8 +168,13 @@ impl<'a> Search<'a> {
             }
         }
         candidates.retain(|n| self.items[*n].invoked <= first_return);
-        let unknown = self.known..self.items.len();
-        candidates.extend(unknown.filter(|n| !self.is_done(*n) && self.items[*n].invoked <= first_return));
+        let mut kinds = Vec::new();
+        for (n, item) in self.items.iter().enumerate().skip(self.known) {
+            if !self.is_done(n) && item.invoked <= first_return && !kinds.contains(&item.asked) {
+                kinds.push(item.asked);
+                candidates.push(n);
+            }
+        }
         candidates
     }
 

@@ -229,6 +229,18 @@ fn half_a_transaction_is_found() {
     assert_eq!(replay::check(&[both(pair(1, 1, 1), pair(2, 1, 1))], &half).lost.len(), 1);
 }
 
+/// A server that dies under load leaves dozens of unknown writes, and a wrong guess before them must not try all their orders.
+#[test]
+fn a_burst_of_unknown_writes_stays_decidable() {
+    let read = |time, id, version| call((time, time + 1), READ, pair(id, 1, version), None);
+    let mut calls = vec![done((0, 1), put(1), pair(1, 1, 1))];
+    calls.extend((10..50).map(|id| unknown(2, if id % 4 == 0 { DELETE } else { put(id) })));
+    calls.extend([read(5, 49, 12), read(7, 11, 20)]);
+    assert!(linear::check(&calls).is_ok_and(|checked| checked.states < 200_000));
+    calls.push(read(9, 13, 40));
+    not_linearizable(&calls);
+}
+
 #[test]
 fn many_unknown_writes_of_one_key_stay_decidable() {
     let mut calls = Vec::new();
