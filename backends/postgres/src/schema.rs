@@ -143,6 +143,7 @@ pub(crate) fn how_to_migrate(schema: &str) -> String {
 
 /// Creates a missing store.
 pub(crate) async fn create(link: &Link) -> Result<Found> {
+    warn_of_publications(link).await?;
     if let Err(error) = run_steps(link, 0).await {
         // A single-transaction restore hides its schema until it commits. The steps wait for that commit, and then collide
         // with it.
@@ -152,7 +153,6 @@ pub(crate) async fn create(link: &Link) -> Result<Found> {
             _ => Err(error),
         };
     }
-    warn_of_publications(link).await?;
     inspect(link).await?.unless_foreign(&link.schema)
 }
 
@@ -198,9 +198,17 @@ async fn run_steps(link: &Link, lowest_level: usize) -> Result<()> {
     link.execute(&sql).await
 }
 
+/// Warns before the store is created, because a handle that loses the reply to that cannot tell who has created it.
 async fn warn_of_publications(link: &Link) -> Result<()> {
     let schema = &link.schema;
-    let sql = format!("SELECT min(pubname::text) AS name FROM pg_publication_tables WHERE schemaname = '{schema}'");
+    // `pg_depend` has the schemas of a publication, and unlike `pg_publication_namespace`, it exists before PostgreSQL 15.
+    let sql = format!(
+        "SELECT min(pubname::text) AS name FROM pg_publication WHERE puballtables OR EXISTS (
+            SELECT FROM pg_depend of_publication JOIN pg_depend of_schema USING (classid, objid)
+                JOIN pg_namespace space ON space.oid = of_schema.refobjid AND nspname = '{schema}'
+            WHERE of_publication.refobjid = pg_publication.oid
+        )"
+    );
     if let Some(name) = column::<Option<&str>>(&link.row(&sql, &[]).await?, "name")? {
         tracing::warn!(
             target: NOTICE,

@@ -76,6 +76,15 @@ pub(crate) fn reads_create_nothing() {
         assert!(created.status.success() && warned, "{created:?}");
     }
     assert_eq!(missing, results());
+
+    sql(
+        "DROP PUBLICATION everything; CREATE SCHEMA listed; CREATE PUBLICATION some_schemas FOR TABLES IN SCHEMA listed",
+    );
+    for (schema, is_published) in [("listed", true), ("unlisted", false)] {
+        let created = store(&server, &format!("&schema={schema}")).try_run(&["put", "a", "1"]);
+        let warned = String::from_utf8_lossy(&created.stderr).contains("warning: the publication `some_schemas`");
+        assert!(created.status.success() && warned == is_published, "{created:?}");
+    }
 }
 
 fn store(server: &Postgres, options: &str) -> Store {
