@@ -14,6 +14,7 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
 use crate::backend::Gate;
+use crate::engine::deadline::later;
 use crate::monitor::{MonitorSlot, Report};
 use crate::types::Mutex;
 use crate::{Error, ErrorKind, Result};
@@ -80,6 +81,8 @@ pub(crate) struct Outages {
 struct State {
     /// The time of the last reply.
     replied: Instant,
+    /// The end of the last pause that the backend has [announced](Gate::expect_pause).
+    paused_until: Instant,
     /// When the current outage began.
     since: Option<Instant>,
     reported: bool,
@@ -99,7 +102,14 @@ impl Outages {
         goes_on: Arc<AtomicBool>,
     ) -> Self {
         let (now, reported) = (Instant::now(), goes_on.swap(false, Ordering::AcqRel));
-        let state = State { replied: now, since: reported.then_some(now), reported, reporting: false, ended: None };
+        let state = State {
+            replied: now,
+            paused_until: now,
+            since: reported.then_some(now),
+            reported,
+            reporting: false,
+            ended: None,
+        };
         Self {
             store,
             callback,
@@ -176,6 +186,10 @@ impl Outages {
                 _ => {}
             },
         }
+    }
+
+    pub(crate) fn expect_pause(&self, pause: Duration) {
+        self.state.lock().paused_until = later(pause);
     }
 
     /// Returns whether an outage was reported and has not ended.
@@ -265,6 +279,7 @@ impl Pending<'_> {
             self.outages.replied();
         }
         self.checked = Instant::now();
+        self.since = self.outages.state.lock().paused_until.clamp(self.since, self.checked);
         if self.since.elapsed() >= REPORT_AFTER {
             self.note();
         }

@@ -31,6 +31,9 @@ const LONGEST_GRACE: Duration = Duration::from_secs(4);
 /// default recovery delay, even if another host is silent.
 const REPEAT: Duration = Duration::from_secs(1);
 const SLOWEST_REPEAT: Duration = Duration::from_secs(5);
+/// The pause after a rejected login, which each survey adds to that server's log. It still leaves a holder one keep-alive within the
+/// default recovery delay.
+const REPEAT_AFTER_REJECTION: Duration = Duration::from_secs(8);
 
 /// What a server says about itself. A part is `None` if the server lacks it, or hides it from the role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -109,7 +112,7 @@ impl Answer {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Turnout {
     Complete,
-    /// A server has rejected the login. Asking it again would only fill its log.
+    /// A server has rejected the login, perhaps only during a change of password.
     Rejected,
     /// A server is down or slow.
     Silent,
@@ -123,7 +126,12 @@ struct Survey {
 
 impl Survey {
     fn may_find_a_successor(&self, own: &Answer) -> bool {
-        self.turnout == Turnout::Silent || self.answers.iter().any(|answer| answer.identity != own.identity)
+        self.turnout != Turnout::Complete || self.answers.iter().any(|answer| answer.identity != own.identity)
+    }
+
+    /// Returns the pause before the next survey, which is `usual` unless a server has rejected the login.
+    fn pause(&self, usual: Duration) -> Duration {
+        if self.turnout == Turnout::Rejected { REPEAT_AFTER_REJECTION } else { usual }
     }
 }
 
@@ -166,7 +174,10 @@ pub(crate) async fn check(client: &Arc<Client>, host: &Address, link: &Link) -> 
     // After a failover the old primary is often silent, and it cannot outrank its successor.
     let is_promoted = highest.is_some_and(|highest| own.identity.rank(&highest) == Some(Ordering::Greater));
     let grace = if is_promoted { Duration::ZERO } else { LONGEST_GRACE.min(client.config.dial_timeout / 5) };
+    // This server has replied, so the wait for the others is no outage.
+    client.gate.expect_pause(grace);
     let survey = survey(client, &own, grace).await;
+    client.gate.expect_pause(Duration::ZERO);
     let mut known = locked(&client.primaries.known);
     known.judge(client, &own, &survey)?;
     if known.chosen.replace(own.identity) != Some(own.identity) {
@@ -174,14 +185,13 @@ pub(crate) async fn check(client: &Arc<Client>, host: &Address, link: &Link) -> 
     }
     known.repeating = JoinSet::new();
     if survey.may_find_a_successor(&own) {
-        known.repeating.spawn(repeat(Arc::downgrade(client), own));
+        known.repeating.spawn(repeat(Arc::downgrade(client), own, survey.pause(REPEAT)));
     }
     Ok(())
 }
 
 /// Repeats the survey for the chosen server until that server has lost, or no other can replace it.
-async fn repeat(client: Weak<Client>, own: Answer) {
-    let mut pause = REPEAT;
+async fn repeat(client: Weak<Client>, own: Answer, mut pause: Duration) {
     loop {
         sleep(pause).await;
         let Some(client) = client.upgrade().filter(|client| client.gate.check().is_ok()) else { return };
@@ -190,7 +200,7 @@ async fn repeat(client: Weak<Client>, own: Answer) {
         {
             return;
         }
-        pause = SLOWEST_REPEAT.min(2 * pause);
+        pause = survey.pause(SLOWEST_REPEAT.min(2 * pause));
     }
 }
 

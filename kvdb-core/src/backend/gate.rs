@@ -1,5 +1,6 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -50,6 +51,14 @@ impl Gate {
     pub fn note<T>(&self, began: Instant, result: &Result<T>) {
         if let Some(outages) = self.outages.get() {
             outages.note(began, result.as_ref().map(|_| ()));
+        }
+    }
+
+    /// Says that the backend will itself hold calls back for at most `pause` from now, so that this time counts towards no outage.
+    /// Each call replaces the last, so a zero pause ends one early.
+    pub fn expect_pause(&self, pause: Duration) {
+        if let Some(outages) = self.outages.get() {
+            outages.expect_pause(pause);
         }
     }
 

@@ -30,7 +30,7 @@ use crate::{Backend, Error, LockLayout, Operation, Options, Result};
 
 mod admin;
 mod core;
-mod deadline;
+pub(crate) mod deadline;
 mod domain;
 mod feed;
 pub(crate) mod for_recipes;

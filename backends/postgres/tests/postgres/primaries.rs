@@ -1,6 +1,6 @@
 //! Tests which server a handle uses if several accept writes.
 
-use kvdb_core::{ErrorKind, Kvdb as _, KvdbExt, Options};
+use kvdb_core::{ErrorKind, Handle, Kvdb as _, KvdbExt, Options};
 use kvdb_servers::Proxy;
 
 use super::failovers::Pair;
@@ -69,6 +69,44 @@ async fn a_connected_handle_follows_a_replica_that_is_promoted_beside_its_primar
     pair.on(1, "SELECT pg_promote()").unwrap();
     pair.on(1, "SELECT @.put(true, 'setting', 'fresh', NULL, NULL, 0)").unwrap();
     until_it_reads(&store, "fresh").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: postgres; run: gate"]
+async fn a_handle_follows_a_promoted_replica_that_had_rejected_its_login() {
+    let pair = Pair::start();
+    write(&open(&pair.servers, &pair.config).await, "setting", "stale").await;
+    pair.disconnect_replica();
+    let create_role =
+        "CREATE ROLE app LOGIN; GRANT USAGE ON SCHEMA @ TO app; GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA @ TO app";
+    pair.on(0, create_role).unwrap();
+    let store = open(&pair.servers, &with!(pair.config.clone(), username = Some("app".to_owned()))).await;
+    until_it_reads(&store, "stale").await;
+    pair.on(1, "SELECT pg_promote()").unwrap();
+    pair.on(1, &format!("{create_role}; SELECT @.put(true, 'setting', 'fresh', NULL, NULL, 0)")).unwrap();
+    until_it_reads(&store, "fresh").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: postgres; run: soak-timing"]
+async fn a_frozen_replica_is_no_outage() {
+    let config = owner();
+    write(&open(server(), &config).await, "setting", "1").await;
+    let frozen = Proxy::start(server().member(0).unwrap().port()).unwrap();
+    frozen.stall();
+    let primary = server().endpoints().remove(0);
+    let frozen = format!("127.0.0.1:{}", frozen.port());
+    let login = Options::new().username(Postgres::OWNER.0).set("database", "postgres").set("schema", &config.schema);
+    for dial_timeout in ["5s", "20s"] {
+        for endpoints in [vec![primary.clone(), frozen.clone()], vec![frozen.clone(), primary.clone()]] {
+            let (reports, reported) = std::sync::mpsc::channel();
+            let options = login.clone().set("dial_timeout", dial_timeout);
+            let options = options.on_outage(move |outage| drop(reports.send(outage.to_string())));
+            let kv = Handle::connect(&kvdb_postgres::FACTORY, endpoints.clone(), "", &options).await.unwrap();
+            kv.put("setting", "2").await.unwrap();
+            assert_eq!(reported.try_recv().ok(), None, "{endpoints:?}, {dial_timeout}");
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
