@@ -171,21 +171,7 @@ impl Backend for RedisBackend {
         self.client.gate.check()?;
         check_batch(batch, &limits())?;
         batch.ops.iter().try_for_each(|op| key_of(op).map(drop))?;
-        let txn = NativeTxn {
-            compares: batch.guards.iter().map(Into::into).collect(),
-            then: batch.ops.iter().cloned().map(NativeOp::Write).collect(),
-            ..NativeTxn::default()
-        };
-        let reply = self.run(&txn).await?;
-        let results = reply.results.into_iter().filter_map(|result| match result {
-            NativeResult::Written(result) => Some(result),
-            _ => None,
-        });
-        Ok(if reply.succeeded {
-            Outcome::Committed { revision: reply.revision, results: results.collect() }
-        } else {
-            Outcome::Conflict
-        })
+        Ok(self.run(&batch.into()).await?.into_outcome())
     }
 
     async fn native_txn(&self, txn: &NativeTxn) -> Result<NativeReply> {

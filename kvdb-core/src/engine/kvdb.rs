@@ -197,8 +197,8 @@ pub trait Kvdb: Any + fmt::Debug + Send + Sync + 'static {
     /// - [`TtlNotSupported`]: The store cannot grant the requested TTL. ZooKeeper has no TTLs on keys, so it returns
     ///   `Unsupported` instead.
     /// - [`LeaseNotFound`]: The lease does not exist or has expired.
-    /// - [`Recovering`]: You tried to create a key with a lease or TTL, on the condition that it is absent, during
-    ///   Redis's recovery delay. It is safe to retry ([contract 8.18](crate::contract#8.18)).
+    /// - [`Recovering`]: You tried to create a key with a lease or a short TTL, on the condition that it is absent,
+    ///   during a recovery delay. It is safe to retry ([contract 8.18](crate::contract#8.18)).
     ///
     /// # Examples
     ///

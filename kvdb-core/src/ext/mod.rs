@@ -206,7 +206,7 @@ pub trait KvdbExt: Kvdb {
     /// ```
     ///
     /// # Errors
-    /// Returns `AlreadyExists` if the key exists. With a TTL or a lease, returns `Recovering` during Redis's recovery
+    /// Returns `AlreadyExists` if the key exists. With a lease or a short TTL, returns `Recovering` during a recovery
     /// delay. See [`Kvdb::put_opts`] for the other errors.
     fn create<'a>(&'a self, key: &'a str, value: impl IntoValue) -> Put<'a, Self> {
         self.put(key, value).if_absent()

@@ -273,7 +273,7 @@ pub trait Portworx: Kvdb {
     /// ```
     ///
     /// # Errors
-    /// Returns `AlreadyExists` if the key exists, or `Recovering` if you set a TTL during Redis's recovery delay. It
+    /// Returns `AlreadyExists` if the key exists, or `Recovering` if you set a short TTL during a recovery delay. It
     /// can also fail like [`Portworx::put`].
     fn create(&self, key: &str, value: impl Into<Value>, ttl: u64) -> impl Future<Output = Result<KvPair>> + Send {
         let when = crate::Precondition::absent();

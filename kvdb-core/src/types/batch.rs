@@ -169,6 +169,15 @@ pub struct Batch {
     pub ops: Vec<Op>,
 }
 
+impl Batch {
+    /// Same as [`NativeTxn::is_claim`](crate::NativeTxn::is_claim).
+    #[must_use]
+    pub fn is_claim(&self) -> bool {
+        self.guards.iter().any(|guard| matches!(guard, Guard::Absent(_)))
+            && self.ops.iter().any(|op| matches!(op, Op::Put { lease: Some(_), .. }))
+    }
+}
+
 /// The result of committing a [`Batch`].
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum Outcome {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Comparison, Entry, Guard, Key, KeyRange, LeaseId, Op, OpResult, Page, Revision, Scan};
+use super::{Batch, Comparison, Entry, Guard, Key, KeyRange, LeaseId, Op, OpResult, Outcome, Page, Revision, Scan};
 
 /// A transaction that the store itself evaluates in one atomic step.
 ///
@@ -21,6 +21,66 @@ pub struct NativeTxn {
     // The file store makes no exceptions, so its protocol doesn't carry the flag.
     #[serde(skip)]
     pub allow_when_full: bool,
+    /// Whether each lease that the transaction attaches is a plain TTL that outlasts the store's recovery delay. Waiting for the
+    /// delay could not protect such a key, so the transaction is no [claim](Self::is_claim). Only the outermost flag counts.
+    // The file store has no recovery delay.
+    #[serde(skip)]
+    pub skips_recovery_delay: bool,
+}
+
+impl NativeTxn {
+    /// Returns whether the transaction can put a key under a lease on the condition that a key is absent. A store in its recovery
+    /// delay refuses such a write if it creates the key.
+    #[must_use]
+    pub fn is_claim(&self) -> bool {
+        !self.skips_recovery_delay && self.has_claim(false)
+    }
+
+    fn has_claim(&self, is_inside_absence: bool) -> bool {
+        [(&self.then, true), (&self.otherwise, false)].into_iter().any(|(branch, succeeds)| {
+            let wants_absent = is_inside_absence || self.requires_absence(succeeds);
+            branch.iter().any(|op| match op {
+                NativeOp::Write(Op::Put { lease, .. }) => wants_absent && lease.is_some(),
+                NativeOp::Txn(nested) => nested.has_claim(wants_absent),
+                // `PutKeeping` needs a key that exists.
+                NativeOp::Write(_) | NativeOp::PutKeeping { .. } | NativeOp::Get { .. } | NativeOp::List { .. } => {
+                    false
+                }
+            })
+        })
+    }
+
+    /// Returns whether a key's absence selects the `then` branch or, if `succeeds` is false, the `otherwise` branch.
+    #[must_use]
+    pub fn requires_absence(&self, succeeds: bool) -> bool {
+        self.compares.iter().any(|compare| compare.is_on_zero() && compare.holds(None) == succeeds)
+    }
+}
+
+impl From<&Batch> for NativeTxn {
+    fn from(batch: &Batch) -> Self {
+        Self {
+            compares: batch.guards.iter().map(Into::into).collect(),
+            then: batch.ops.iter().cloned().map(NativeOp::Write).collect(),
+            ..Self::default()
+        }
+    }
+}
+
+impl NativeReply {
+    /// Returns the outcome of the batch that the transaction was made from.
+    #[must_use]
+    pub fn into_outcome(self) -> Outcome {
+        let results = self.results.into_iter().filter_map(|result| match result {
+            NativeResult::Written(result) => Some(result),
+            _ => None,
+        });
+        if self.succeeded {
+            Outcome::Committed { revision: self.revision, results: results.collect() }
+        } else {
+            Outcome::Conflict
+        }
+    }
 }
 
 /// A condition that must hold for every key in a range.
@@ -38,6 +98,13 @@ pub struct NativeCompare {
 }
 
 impl NativeCompare {
+    /// Returns whether the operand is the value that an absent key has.
+    #[must_use]
+    pub const fn is_on_zero(&self) -> bool {
+        use NativeSubject::{Created, Lease, Modified, Version};
+        matches!(self.subject, Created(Revision::ZERO) | Modified(Revision::ZERO) | Version(0) | Lease(None))
+    }
+
     /// Returns whether the condition holds for one entry in the range. Pass `None` if the range contains no keys.
     #[must_use]
     pub fn holds(&self, entry: Option<&Entry>) -> bool {

@@ -120,7 +120,8 @@ async fn a_clock_that_steps_back_costs_one_delay_and_one_ttl() {
             .unwrap();
     }
     let later = connect(&server.endpoint, &delayed(Duration::from_millis(200))).await;
-    until("the delay is over", async || later.put("claim", "1").if_absent().ttl(LONG).await.is_ok()).await;
+    let lease = later.lease(LONG).await.unwrap();
+    until("the delay is over", async || later.create("claim", "1").lease(&lease).await.is_ok()).await;
     assert!((before..before + STEP_MILLIS / 2).contains(&latest()));
     assert_eq!(kv.count("leased").await.unwrap(), 250);
 }

@@ -27,7 +27,8 @@ async fn at_the_first_start_only_locks_and_claims_wait() {
 
     let mut watch = kv.watch_key("short").await.unwrap();
     kv.create("plain", "1").await.unwrap();
-    kv.put("long", "1").ttl(LONG).await.unwrap();
+    kv.create("long", "1").ttl(2 * LONG).await.unwrap();
+    assert!(matches!(kv.create("claim", "1").ttl(LONG).await.unwrap_err().kind(), ErrorKind::Recovering { .. }));
     kv.put("short", "1").ttl(Duration::from_secs(1)).await.unwrap();
     assert_eq!(next(&mut watch).await.unwrap(), "+short");
     assert_eq!(next(&mut watch).await.unwrap(), "-short");

@@ -27,7 +27,9 @@ impl Core {
         let fits = bytes <= limits.batch_bytes && compares.len() + otherwise.len() <= limits.batch_ops;
         fits.then(|| {
             let then = vec![NativeOp::Write(write.op.clone())];
-            let request = Request::Txn(NativeTxn { compares, then, otherwise, ..NativeTxn::default() });
+            let skips_recovery_delay = write.skips_recovery_delay;
+            let request =
+                Request::Txn(NativeTxn { compares, then, otherwise, skips_recovery_delay, ..NativeTxn::default() });
             Attempt { request, guard: None, cancel, read: None }
         })
     }

@@ -48,9 +48,12 @@ impl Core {
                 compare => compares.push(self.lower_compare(compare)?),
             }
         }
+        let may_have_lease = |op: &TxnOp| matches!(op, TxnOp::Put { lease: Some(_), .. } | TxnOp::Nested { .. });
+        let skips_recovery_delay = leases.keys().min().is_some_and(|shortest| self.outlasts_recovery_delay(*shortest))
+            && !txn.then.iter().chain(&txn.otherwise).any(may_have_lease);
         let then = self.lower_branch(txn.then, txn.note, leases, &compares)?;
         let otherwise = self.lower_branch(txn.otherwise, None, leases, &compares)?;
-        Ok(NativeTxn { compares, then, otherwise, allow_when_full: txn.allow_when_full })
+        Ok(NativeTxn { compares, then, otherwise, allow_when_full: txn.allow_when_full, skips_recovery_delay })
     }
 
     fn lower_nested(&self, nested: Txn, leases: &HashMap<Duration, LeaseId>) -> Result<NativeOp> {
@@ -188,6 +191,7 @@ impl Core {
                     then: vec![NativeOp::Txn(txn.clone())],
                     otherwise: Fence::each(fence).map(|fence| NativeOp::Get { key: fence.key.clone() }).collect(),
                     allow_when_full: txn.allow_when_full,
+                    skips_recovery_delay: txn.skips_recovery_delay,
                 };
                 let reply = self.run_natively(&fenced, deadline).await?;
                 if !reply.succeeded {

@@ -1,6 +1,8 @@
 //! Conditional writes to a single key. [`Core::write_key`] is the retry loop, and [`super::settle`] determines the
 //! outcome of an attempt whose reply was lost.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 
 use super::condition::{Plan, check, not_found};
@@ -20,6 +22,8 @@ pub(super) struct KeyWrite<'a> {
     pub(super) fence: Option<&'a Fence>,
     /// A lease granted for this write alone. If the key has this lease, the write was applied.
     pub(super) own_lease: Option<&'a LeaseId>,
+    /// See [`NativeTxn::skips_recovery_delay`].
+    pub(super) skips_recovery_delay: bool,
 }
 
 /// The result of a write, and its revision.
@@ -65,7 +69,9 @@ impl Core {
     pub(crate) async fn put_key(&self, key: &Key, value: Bytes, options: PutOptions) -> Result<KvPair> {
         let own_lease = options.ttl.and(options.lease.as_ref());
         let op = Op::Put { key: key.clone(), value, lease: options.lease.clone(), previous: options.previous };
-        let write = KeyWrite { key, op, when: options.when, fence: options.fence.as_ref(), own_lease };
+        let skips_recovery_delay = options.ttl.is_some_and(|ttl| self.outlasts_recovery_delay(ttl));
+        let write =
+            KeyWrite { key, op, when: options.when, fence: options.fence.as_ref(), own_lease, skips_recovery_delay };
         match self.write_key(write, &mut self.deadline(options.timeout)).await? {
             (revision, OpResult::Put { entry, previous }) => {
                 let action = action_of(&entry);
@@ -86,7 +92,14 @@ impl Core {
             return Err(Error::invalid("a deletion cannot ask for an absent key"));
         }
         let op = Op::Delete { key: key.clone(), previous: true };
-        let write = KeyWrite { key: &key, op, when: options.when, fence: options.fence.as_ref(), own_lease: None };
+        let write = KeyWrite {
+            key: &key,
+            op,
+            when: options.when,
+            fence: options.fence.as_ref(),
+            own_lease: None,
+            skips_recovery_delay: false,
+        };
         match self.write_key(write, &mut self.deadline(options.timeout)).await? {
             (_, OpResult::Deleted { removed: 0, .. }) => Err(not_found()),
             (revision, OpResult::Deleted { removed, previous }) => {
@@ -174,7 +187,7 @@ impl Core {
 
     async fn attempt(&self, write: &KeyWrite<'_>, attempt: &Attempt, deadline: &mut Deadline) -> Attempted {
         let result = match &attempt.request {
-            Request::Batch(batch) => match deadline.write(|| self.backend.commit(batch)).await {
+            Request::Batch(batch) => match deadline.write(|| self.commit(write, batch)).await {
                 Ok(Outcome::Conflict) => return Attempted::Conflict,
                 Ok(Outcome::Committed { revision, results }) => {
                     let result = results.into_iter().next().ok_or_else(mismatched_reply);
@@ -195,6 +208,19 @@ impl Core {
             Err(error) if error.retry() == Retry::Ambiguous => Attempted::Unknown(error),
             Err(error) => Attempted::Failed(error),
         }
+    }
+
+    async fn commit(&self, write: &KeyWrite<'_>, batch: &Batch) -> Result<Outcome> {
+        if !write.skips_recovery_delay || !batch.is_claim() {
+            return self.backend.commit(batch).await;
+        }
+        let txn = NativeTxn { skips_recovery_delay: true, ..batch.into() };
+        Ok(self.backend.native_txn(&txn).await?.into_outcome())
+    }
+
+    /// Returns whether a key with this plain TTL need not wait for the store's recovery delay (contract 8.18).
+    pub(super) fn outlasts_recovery_delay(&self, ttl: Duration) -> bool {
+        self.backend.recovery().is_some_and(|recovery| ttl > recovery.delay) && self.has(Capabilities::NATIVE_TXN)
     }
 
     /// Checks with the store that each fence's lock is still held.

@@ -179,7 +179,7 @@ impl Request {
         let then = batch.ops.into_iter().map(NativeOp::Write).chain([list]).collect();
         // A queue's workers must be able to wait for the jobs whose completion frees space.
         let allow_when_full = self.purpose == LockPurpose::Worker;
-        let mut txn = NativeTxn { compares, then, otherwise, allow_when_full };
+        let mut txn = NativeTxn { compares, then, otherwise, allow_when_full, ..NativeTxn::default() };
         if only_if_empty {
             let subject = NativeSubject::Created(Revision::ZERO);
             txn.compares.push(NativeCompare { range: directory.range(), comparison: Comparison::Equal, subject });
