@@ -1,7 +1,7 @@
 //! What kvdb's own crates need beyond the public API. Any release can change or remove these items.
 
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use crate::ext::many;
 use crate::ext::writer::Expected;
@@ -76,6 +76,11 @@ pub fn set_monitor(engine: &Engine, monitor: &Arc<dyn Monitor>) {
 /// changes state.
 pub fn trace_locks(kv: &Handle, trace: impl Fn(&str, &str, Revision) + Send + Sync + 'static) {
     kv.engine().trace_locks(trace);
+}
+
+/// Lets each of the handle's locks wait this long for a recovery delay without using up its wait for a holder.
+pub fn set_recovery_wait(kv: &Handle, limit: Duration) {
+    kv.engine().lock_settings().recovery_wait = limit;
 }
 
 /// Releases all of the handle's locks, and waits for the store to confirm it. Other leases stay.

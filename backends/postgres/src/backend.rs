@@ -228,7 +228,12 @@ impl Backend for PostgresBackend {
     }
 
     fn recovery(&self) -> Option<Recovery> {
-        Some(Recovery::with_recorded_ttls(self.0.client.config.recovery_delay, self.0.client.store.epochs.current()))
+        let client = &self.0.client;
+        Some(Recovery::durable_after(
+            recovery::LONGEST_LAG,
+            client.config.recovery_delay,
+            client.store.epochs.current(),
+        ))
     }
 
     async fn has_lost(&self, revision: Revision) -> Result<bool> {

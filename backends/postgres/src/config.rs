@@ -172,10 +172,10 @@ pub struct PostgresConfig {
     /// How long sent data may remain unacknowledged, on Linux. Default: zero, which means the system's default.
     #[serde(deserialize_with = "milliseconds")]
     pub tcp_user_timeout: Duration,
-    /// How long to refuse new locks and jobs after a promotion or a restore. A lock with a longer TTL waits for that TTL. Zero
-    /// disables the delay, which is safe with synchronous replication. Default: 16 s.
+    /// How long to refuse new locks and jobs after a promotion or a restore. Use the same value in all processes. Zero disables
+    /// the delay, which is safe with synchronous replication. Default: 16 s.
     ///
-    /// The store remembers the longest TTL of the 10,000 most recently used locks, for 40 days.
+    /// During its first 30 s, a lock or a job doesn't survive an outage that is longer than this delay, whatever its TTL.
     #[serde(with = "duration")]
     pub recovery_delay: Duration,
     /// Whether the options said `sslmode=require`, which another driver's option may have raised in `sslmode`.
@@ -359,6 +359,9 @@ impl PostgresConfig {
         }
         if !(Duration::from_millis(10)..=Duration::from_secs(60)).contains(&self.poll_interval) {
             return Err(invalid("`poll_interval` is from 10 ms to 60 s"));
+        }
+        if (Duration::from_nanos(1)..Duration::from_millis(100)).contains(&self.recovery_delay) {
+            return Err(invalid("no holder can renew its lock within this `recovery_delay`: use 100ms or more, or 0s"));
         }
         if self.recovery_delay > LONGEST_DELAY {
             return Err(invalid("`recovery_delay` is at most 7 days"));

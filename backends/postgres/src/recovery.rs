@@ -1,4 +1,4 @@
-//! Detects that the store may have lost writes. The recovery delay itself is enforced by `write` in `sql/005.sql`.
+//! Detects that the store may have lost writes. The recovery delay itself is enforced by the store: see `sql/functions/failovers.sql`.
 //!
 //! The function `hello` returns a text that changes with each start of the server, promotion and restore. Every connection and
 //! every keep-alive fetches it, and each change begins a new *epoch*, in which the engine rereads the keys of held locks and jobs.
@@ -16,6 +16,9 @@ use crate::state::Client;
 
 /// The longest delay that fits into the flags of a put, rounded down.
 pub(crate) const LONGEST_DELAY: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+
+/// A replica that may be promoted has every write of this age.
+pub(crate) const LONGEST_LAG: Duration = Duration::from_secs(30);
 
 /// Counts a handle's epochs.
 #[derive(Debug, Default)]

@@ -62,6 +62,12 @@ pub(crate) fn start_limit(context: &Context) -> Duration {
     if context.timeout.is_some() { Duration::ZERO } else { Duration::MAX }
 }
 
+/// Makes the handle's locks wait out a recovery delay like a slow connection: whatever `--wait` says, unless it is longer than an
+/// explicit `--timeout`.
+pub(crate) fn outlast_recovery(context: &Context, kv: &Handle) {
+    kvdb::internal::set_recovery_wait(kv, context.timeout.unwrap_or(Duration::MAX));
+}
+
 /// Fails if a read got no reply. A non-transient error counts as a reply.
 pub(crate) fn require_reply<T>(read: kvdb::Result<T>) -> Result<(), Failure> {
     match read {

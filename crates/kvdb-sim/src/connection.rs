@@ -8,13 +8,12 @@ use std::time::Duration;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use kvdb_core::backend::{
     AdminReply, AdminRequest, Backend, Batch, BoxStream, Bytes, Capabilities, Change, Changes, Entry, Error, ErrorKind,
-    Feed, Fetched, Gate, Guard, Key, KeyRange, LeaseId, LeaseInfo, Limits, NativeOp, NativeReply, NativeResult,
-    NativeTxn, Op, OpResult, Outcome, Page, Read, Recovery, Result, Revision, Scan, WatchSpec, async_trait,
-    check_batch, check_txn,
+    Feed, Fetched, Gate, Key, KeyRange, LeaseId, LeaseInfo, Limits, NativeOp, NativeReply, NativeResult, NativeTxn, Op,
+    OpResult, Outcome, Page, Read, Recovery, Result, Revision, Scan, WatchSpec, async_trait, check_batch, check_txn,
 };
 
 use crate::Profile;
-use crate::epoch::asks_for_absence;
+use crate::epoch::Losses;
 use crate::store::{Owner, Store};
 use crate::timeline::{key_of, native_key_of};
 
@@ -172,8 +171,7 @@ impl Backend for Connection {
                 return Err(Error::new(ErrorKind::Unavailable, "the lock delay of the key has not ended yet"));
             }
         }
-        let is_claim = batch.guards.iter().any(|guard| matches!(guard, Guard::Absent(_)));
-        let delay = if is_claim { self.recovery_delay } else { Duration::ZERO };
+        let delay = if batch.is_claim() { self.recovery_delay } else { Duration::ZERO };
         let mut outcome = self.open()?.claim(delay, |stage| stage.commit(batch))?;
         if let Outcome::Committed { results, .. } = &mut outcome {
             for result in results {
@@ -235,7 +233,7 @@ impl Backend for Connection {
 
     async fn native_txn(&self, txn: &NativeTxn) -> Result<NativeReply> {
         check_txn(txn, &self.limits())?;
-        let delay = if asks_for_absence(txn) { self.recovery_delay } else { Duration::ZERO };
+        let delay = if txn.is_claim() { self.recovery_delay } else { Duration::ZERO };
         let mut reply = self.open()?.claim(delay, |stage| stage.txn(txn))?;
         for (op, result) in if reply.succeeded { &txn.then } else { &txn.otherwise }.iter().zip(&mut reply.results) {
             if let (NativeOp::List { scan, .. }, NativeResult::List(page)) = (op, result) {
@@ -273,7 +271,7 @@ impl Backend for Connection {
     fn recovery(&self) -> Option<Recovery> {
         let epoch = self.epoch.load(Ordering::Relaxed);
         match self.profile {
-            Profile::Postgres => Some(Recovery::with_recorded_ttls(self.recovery_delay, epoch)),
+            Profile::Postgres => Some(Recovery::durable_after(Losses::LONGEST_LAG, self.recovery_delay, epoch)),
             _ => Recovery::new(self.recovery_delay, epoch),
         }
     }

@@ -1,9 +1,6 @@
 //! The recovery delay of a store that can lose writes (contract 8.18).
 
-use std::collections::BTreeMap;
 use std::time::Duration;
-
-use kvdb_core::backend::{Key, NativeOp, NativeSubject, NativeTxn, Op, Revision};
 
 /// The time since the first start, the last restart or the last loss of writes.
 #[derive(Clone, Copy, Debug)]
@@ -22,71 +19,28 @@ impl Epoch {
     }
 }
 
-/// The recovery delay of PostgreSQL. Only a loss of writes starts it, and a lock with a long TTL waits for that TTL.
+/// The recovery delay of PostgreSQL. Only a loss of writes starts it.
 #[derive(Debug, Default)]
 pub(crate) struct Losses {
     pub(crate) count: u64,
     last: Option<Duration>,
-    /// The longest TTLs of each lock's directory, in the order in which they were first requested.
-    long_ttls: BTreeMap<String, Vec<LongTtl>>,
-}
-
-#[derive(Debug)]
-struct LongTtl {
-    ttl: Duration,
-    written: Revision,
 }
 
 impl Losses {
-    /// The store records only the TTLs above this one.
-    const USUAL_TTL: Duration = Duration::from_secs(16);
+    /// The age from which holders count on their keys.
+    pub(crate) const LONGEST_LAG: Duration = Duration::from_secs(30);
+    /// A handle with a shorter delay still waits for its own TTL, up to this time.
+    const DEFAULT_DELAY: Duration = Duration::from_secs(16);
 
-    /// Records a loss of all writes after `kept`, which includes the TTLs that those writes have recorded.
-    pub(crate) fn add(&mut self, now: Duration, kept: Revision) {
+    pub(crate) fn add(&mut self, now: Duration) {
         self.count += 1;
         self.last = Some(now);
-        self.long_ttls.values_mut().for_each(|ttls| ttls.retain(|ttl| ttl.written <= kept));
     }
 
-    pub(crate) fn record_ttl(&mut self, key: &Key, ttl: Duration, written: Revision) {
-        if ttl > self.longest_ttl(key).max(Self::USUAL_TTL)
-            && let Some(lock) = lock_of(key)
-        {
-            self.long_ttls.entry(lock).or_default().push(LongTtl { ttl, written });
-        }
-    }
-
-    /// Returns when a handle whose delay is `delay` may claim `key` with this TTL again.
-    pub(crate) fn end_of_delay(&self, key: &Key, ttl: Duration, delay: Duration) -> Option<Duration> {
-        let began = self.last?;
+    /// Returns when a handle whose delay is `delay` may claim a key with this TTL again.
+    pub(crate) fn end_of_delay(&self, ttl: Duration, delay: Duration) -> Option<Duration> {
         Some(
-            Epoch { number: self.count, began, recorded: self.longest_ttl(key).max(ttl.min(Self::USUAL_TTL)) }
-                .end_of_delay(delay),
+            Epoch { number: self.count, began: self.last?, recorded: ttl.min(Self::DEFAULT_DELAY) }.end_of_delay(delay),
         )
     }
-
-    fn longest_ttl(&self, key: &Key) -> Duration {
-        lock_of(key).and_then(|lock| Some(self.long_ttls.get(&lock)?.last()?.ttl)).unwrap_or_default()
-    }
-}
-
-/// Returns the directory of a waiter's key.
-fn lock_of(key: &Key) -> Option<String> {
-    let key = key.to_string();
-    key.rsplit_once('/').filter(|_| key.contains("_kvdb/lock/")).map(|(directory, _)| directory.to_owned())
-}
-
-/// Returns whether a transaction puts a leased key in a branch that runs when a key is absent.
-pub(crate) fn asks_for_absence(txn: &NativeTxn) -> bool {
-    use NativeSubject::{Created, Lease, Modified, Version};
-    let is_leased = |op: &NativeOp| matches!(op, NativeOp::Write(Op::Put { lease: Some(_), .. }) | NativeOp::Txn(_));
-    txn.compares.iter().any(|compare| {
-        let branch = if compare.holds(None) { &txn.then } else { &txn.otherwise };
-        matches!(compare.subject, Created(Revision::ZERO) | Modified(Revision::ZERO) | Version(0) | Lease(None))
-            && branch.iter().any(is_leased)
-    }) || txn
-        .then
-        .iter()
-        .chain(&txn.otherwise)
-        .any(|op| matches!(op, NativeOp::Txn(nested) if asks_for_absence(nested)))
 }

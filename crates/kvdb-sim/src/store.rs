@@ -129,14 +129,11 @@ impl Store {
         if let Cause::Claim(delay) = cause {
             let ends = new_keys().filter_map(|row| match epoch {
                 Some(epoch) => Some(epoch.end_of_delay(delay)),
-                None => losses.end_of_delay(&row.key, ttl_of(row.meta.lease), delay),
+                None => losses.end_of_delay(ttl_of(row.meta.lease), delay),
             });
             if let Some(end) = ends.max().filter(|end| now < *end) {
                 return Err(Recovery::refusal(end.saturating_sub(now)));
             }
-        }
-        for row in new_keys() {
-            losses.record_ttl(&row.key, ttl_of(row.meta.lease), row.meta.modified);
         }
         let revision = staged.rows.last().map_or(index.mvcc.revision(), |row| row.meta.modified);
         for update in &staged.leases {
@@ -232,7 +229,7 @@ impl Store {
         for grant in data.grants.values_mut() {
             grant.ended.take_if(|ended| *ended > kept);
         }
-        data.losses.add(self.now(), kept);
+        data.losses.add(self.now());
         self.restart_leases(data);
         data.index.restored();
         old.revision().get() - kept.get()

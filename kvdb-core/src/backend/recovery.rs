@@ -8,15 +8,15 @@ use crate::{Error, ErrorKind};
 ///
 /// Whenever it may have lost writes, such a store rejects new locks and claims for at least `delay`, and preserves its
 /// existing leases. To uphold [contract 8.18](crate::contract#8.18), the engine trusts each keep-alive for at most
-/// `delay`, unless the store records longer TTLs. When the epoch changes, it reads the holder's key again before trusting another
-/// keep-alive.
+/// `delay`, as long as the store may lose the holder's key. When the epoch changes, it reads that key again before trusting
+/// another keep-alive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Recovery {
-    /// The recovery delay. It is zero only if `records_ttls` is set.
+    /// The recovery delay. It is zero only if `durable_after` is set.
     pub delay: Duration,
-    /// Whether the store delays a lock with a longer TTL for that TTL, so that the engine can trust a keep-alive for all of it.
-    pub records_ttls: bool,
+    /// The age from which a key and its lease survive a failover, with the lease's whole TTL. `None` if no age ensures that.
+    pub durable_after: Option<Duration>,
     /// A counter that increases when the handle detects that writes may have been lost. It must increase before any
     /// call returns a response that the store sent after the loss.
     pub epoch: u64,
@@ -26,18 +26,18 @@ impl Recovery {
     /// Creates a recovery state, or returns `None` if `delay` is zero.
     #[must_use]
     pub const fn new(delay: Duration, epoch: u64) -> Option<Self> {
-        if delay.is_zero() { None } else { Some(Self { delay, records_ttls: false, epoch }) }
+        if delay.is_zero() { None } else { Some(Self { delay, durable_after: None, epoch }) }
     }
 
-    /// Creates the recovery state of a store that [records TTLs](Self::records_ttls).
+    /// Creates the recovery state of a store that loses only the writes that are younger than `age`.
     #[must_use]
-    pub const fn with_recorded_ttls(delay: Duration, epoch: u64) -> Self {
-        Self { delay, records_ttls: true, epoch }
+    pub const fn durable_after(age: Duration, delay: Duration, epoch: u64) -> Self {
+        Self { delay, durable_after: Some(age), epoch }
     }
 
     /// Creates the `Recovering` error for a write rejected during the recovery delay. `left` is the remaining delay.
     ///
-    /// This applies to writes that create a key with a lease, on the condition that a key is absent.
+    /// This applies to [claims](crate::NativeTxn::is_claim) that create a key.
     #[must_use]
     pub fn refusal(left: Duration) -> Error {
         let seconds = left.as_millis().div_ceil(1000);

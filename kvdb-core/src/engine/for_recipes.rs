@@ -18,7 +18,7 @@ use super::domain::{Domain, RESERVED};
 pub(crate) use super::domain::{check_key, directory, relative_range};
 pub(crate) use super::job_ids::{microseconds, unix_microseconds};
 pub(crate) use super::keys::{DirectoryPage, DirectoryScan, KeySpan, ScannedDirectory};
-pub(crate) use super::lease::HeldKey;
+pub(crate) use super::lease::{BeforeWrite, HeldKey};
 use super::lifecycle::Working;
 pub(crate) use super::lock::{ChangedLocks, ToTheEnd, is_lock_key};
 use crate::backend::Recovery;
@@ -145,10 +145,16 @@ impl Engine {
         self.core.backend.lock_delay().filter(|delay| !delay.is_zero()).map_or(ttl, |delay| ttl.min(delay))
     }
 
-    /// Returns how long a keep-alive protects a job with this TTL: the TTL, or the recovery delay if that is shorter.
+    /// Returns how long a keep-alive protects a job with this TTL: the TTL, or Redis's recovery delay if that is shorter.
     #[must_use]
     pub fn lease_validity(&self, ttl: Duration) -> Duration {
         self.leases.held_keys.validity(ttl)
+    }
+
+    /// Returns how long a keep-alive protects a new lock or job, if it protects an older one for `validity`.
+    #[must_use]
+    pub fn first_validity(&self, validity: Duration) -> Duration {
+        self.leases.held_keys.first_validity(validity)
     }
 
     /// Returns the store's recovery delay and its current epoch.
@@ -156,10 +162,14 @@ impl Engine {
         self.core.backend.recovery()
     }
 
-    /// Makes the lease's keep-alives recheck the fence's key whenever the store may have lost writes. `epoch` must have
-    /// been read before the key was written.
-    pub(crate) async fn held_key(&self, lease: &LeaseId, fence: &Fence, epoch: u64) -> HeldKey {
-        self.leases.held_keys.add(lease, &fence.key, fence.written, epoch, self.core.timeout).await
+    /// Call this before a key is written, and pass the result to [`Engine::held_key`].
+    pub(crate) fn before_write(&self, ttl: Duration) -> BeforeWrite {
+        self.leases.held_keys.before_write(ttl)
+    }
+
+    /// Makes the lease's keep-alives recheck the fence's key whenever the store may have lost writes.
+    pub(crate) async fn held_key(&self, lease: &LeaseId, fence: &Fence, before: BeforeWrite) -> HeldKey {
+        self.leases.held_keys.add(lease, &fence.key, fence.written, before, self.core.timeout).await
     }
 
     /// Validates a lock's name and options without contacting the store.

@@ -124,8 +124,12 @@ impl Engine {
         core.password_file = options.password_file().map(Into::into);
         let core = Arc::new(core);
         let leases = Arc::new(Leases::new(Arc::clone(&core)));
-        let settings =
-            LockSettings { on_fatal: options.fatal_callback(), wait: common.lock_wait, hold: common.lock_hold };
+        let settings = LockSettings {
+            on_fatal: options.fatal_callback(),
+            wait: common.lock_wait,
+            hold: common.lock_hold,
+            recovery_wait: Duration::ZERO,
+        };
         Ok(Self {
             watches: Arc::new(Watches::new(Arc::clone(&core))),
             locks: Arc::new(Locks::new(Arc::clone(&leases), common.lock_layout, common.lock_ttl, settings)),

@@ -13,7 +13,7 @@ use kvdb_testsuite::{Ctx, Proof, ensure, ensure_eq};
 
 tests! {
     EveryStore {
-        "8.18 valid_until is at most one TTL and one recovery delay ahead", needs(LEASES) => is_capped;
+        "8.18 the valid_until of a new holder is at most one TTL and one recovery delay ahead", needs(LEASES) => is_capped;
     }
     Simulator {
         "a tree is written and deleted although the store refuses batches for their size" => large_values;
@@ -22,12 +22,12 @@ tests! {
     }
 }
 
-/// Opens a handle with this recovery delay, if the store has that option. Returns the delay if it caps `valid_until`.
+/// Opens a handle, with this recovery delay on Redis. Returns the store's delay, if it has one.
 async fn open(ctx: &Ctx, delay: Duration) -> Proof<(Handle, Option<Duration>)> {
     let option = (ctx.store().name() == "redis").then_some(("recovery_delay", delay.as_secs()));
     let store = ctx.connect(&option.into_iter().collect()).await?;
-    let reported = store.recovery().filter(|recovery| !recovery.records_ttls).map(|recovery| recovery.delay);
-    ensure_eq!(reported, option.map(|_| delay), "the recovery delay");
+    let reported = store.recovery().map(|recovery| recovery.delay).filter(|delay| !delay.is_zero());
+    ensure!(option.is_none() || reported == Some(delay), "the recovery delay is {reported:?}");
     Ok((ctx.handle(store, ctx.domain(), Options::new())?, reported))
 }
 

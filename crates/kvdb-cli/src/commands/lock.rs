@@ -35,7 +35,7 @@ Examples:
                                                 shared with `etcdctl lock`
 
 Exits with the code of the command. Exit code 5 has two meanings: the lock was not free in time, or the store did not reply. \
---conflict-exit-code replaces 5 only if the store names another holder: not in the recovery delay of Redis, and not for a file that \
+--conflict-exit-code replaces 5 only if the store names another holder, so not for a file that \
 another process has open without sharing it. While the store cannot be reached, kvdb keeps trying until --wait is over. Without \
 --wait, an explicit --timeout limits the first contact.
 
@@ -43,8 +43,8 @@ With --min-interval, a run that exits with 0 is recorded in the key last-run/NAM
 A skipped run exits with 0. If the record cannot be written, kvdb exits with 1. Under cron, use half the period as the interval, \
 and a shorter --wait above zero, so that a waiting host takes over from a run that fails.
 
-A Redis that is new or has restarted grants no lock for 17s, so that earlier holders can stop. For tests, add ?recovery_delay=0s to \
-its URI.
+A Redis that is new or has restarted, and PostgreSQL after a failover, grant no lock for 17s, so that earlier holders can stop. kvdb \
+waits for that before --wait begins, unless an explicit --timeout is shorter. For tests, add ?recovery_delay=0s to the URI.
 
 The command gets the store and the domain in KVDB_URL, without a password that only --store had. If you set KVDB_URL and \
 --store, the command keeps your KVDB_URL.
@@ -74,7 +74,7 @@ pub(crate) struct Lock {
     /// The name of the lock
     #[arg(value_parser = key::parse)]
     name: String,
-    /// How long to wait for the lock [default: 5m]
+    /// How long to wait while others hold the lock [default: 5m]
     #[arg(long, value_name = "DURATION", value_parser = arguments::duration)]
     wait: Option<Duration>,
     /// The exit code, from 0 to 255, if others still hold the lock after --wait [default: 5]
@@ -130,6 +130,7 @@ impl Run for Lock {
             outage::require_reply(kv.lock_holder(&self.name).await).map(|()| kv)
         };
         let kv = signals.interrupt(open).await?;
+        outage::outlast_recovery(&context, &kv);
         let outcome = self.run_command(&kv, &context, left, &mut signals).await;
         store::close(&kv, outcome).await
     }

@@ -127,6 +127,7 @@ impl Run for Mirror {
             if self.delete && !self.whole_store && to.info().stored_name(self.prefix()).is_empty() {
                 require_domain(to, "delete")?;
             }
+            outage::outlast_recovery(&context, to);
             let explain = async { empty_directory::explain(&context, &[from], self.prefix(), USE_GET).await };
             self.mirror(from, to, out, explain).await
         };

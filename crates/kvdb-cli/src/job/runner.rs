@@ -72,11 +72,11 @@ pub(super) struct Runner<'a> {
 }
 
 impl<'a> Runner<'a> {
-    pub(super) async fn start(job: Job<'a>, valid_until: Option<Instant>) -> Result<Self, Failure> {
+    pub(super) async fn start(mut job: Job<'a>, valid_until: Option<Instant>) -> Result<Self, Failure> {
         let Some(program) = job.command.first() else {
             return Err(Failure::Usage("a command is missing behind `--`".to_owned()));
         };
-        let mut supervisor = Supervisor::start(job.grace.time).await?;
+        let mut supervisor = Supervisor::start(job.grace.full.time).await?;
         // Send the deadlines before spawning the command, because kvdb could be stopped at any point after that.
         let deadlines = valid_until.map(|end| job.grace.deadlines(end));
         supervisor.order(None, deadlines).await;
@@ -113,7 +113,7 @@ impl<'a> Runner<'a> {
     }
 
     pub(super) async fn wait(mut self, mut held: impl Held, signals: &mut Signals) -> Result<ExitStatus, Failure> {
-        let mut refresh = tokio::time::interval(self.job.grace.margin.clamp(Duration::from_millis(1), REFRESH));
+        let mut refresh = tokio::time::interval(self.job.grace.current.margin.clamp(Duration::from_millis(1), REFRESH));
         refresh.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
@@ -144,7 +144,7 @@ impl<'a> Runner<'a> {
         let is_signalled = is_asked || (self.job.holds && status.signal().is_some()) || is_interrupted;
         let rest = match (self.job.options.wait_all, is_signalled) {
             (true, _) => Rest::Wait,
-            (false, true) => Rest::Kill(now + self.job.grace.time),
+            (false, true) => Rest::Kill(now + self.job.grace.full.time),
             (false, false) => Rest::Leave(now + SETTLE),
         };
         (self.pid, self.ended, self.since, self.next_search) = (None, Some((status, rest)), now, now);
@@ -165,7 +165,7 @@ impl<'a> Runner<'a> {
             None => self.kill_after_loss(),
             Some(_) if has_got_term => {}
             Some(end) => {
-                self.deadlines = Some(self.job.grace.starting_now(end));
+                self.deadlines = Some(self.job.grace.current.starting_now(end));
                 self.supervisor.order(self.pid, self.deadlines).await;
             }
         }

@@ -40,7 +40,7 @@ fn a_command_that_waits_for_the_recovery_delay_says_so_once() {
     let server = Redis::start(RedisSetup::default()).unwrap();
     let kvdb = Kvdb::new();
     let store = format!("redis://{}?recovery_delay=10m", address(&server));
-    let error = kvdb.fails(5, &["--store", &store, "lock", "job", "--wait", "0s", "--", "true"]);
+    let error = kvdb.fails(5, &["--store", &store, "lock", "job", "--wait", "0s", "--timeout", "1m", "--", "true"]);
     assert!(error.lines().count() == 1 && error.contains("s more") && error.contains("recovery_delay"), "{error}");
     kvdb.ok(&["--store", &store, "queue", "put", "mail", "hello"]);
     for command in [&["lock", "job"][..], &["elect", "job"], &["queue", "work", "mail"], &["queue", "work", "empty"]] {
@@ -55,6 +55,22 @@ fn a_command_that_waits_for_the_recovery_delay_says_so_once() {
         child.wait().unwrap();
         assert_eq!(lines.filter(is_note).count(), 0, "{command:?}");
     }
+}
+
+#[test]
+#[ignore = "needs: servers; run: gate"]
+fn a_command_that_waits_for_no_holder_still_waits_out_the_recovery_delay() {
+    let server = Redis::start(RedisSetup::default()).unwrap();
+    let kvdb = Kvdb::new();
+    let store = |database| format!("redis://{}/{database}?recovery_delay=8s", address(&server));
+    kvdb.ok(&["put", "a", "1"]);
+    std::thread::scope(|scope| {
+        scope.spawn(|| kvdb.ok(&["mirror", "redb:kvdb.redb", &store(1), "--once", "--wait", "0s"]));
+        let report =
+            ["--store", &store(0), "lock", "report", "--wait", "0s", "--conflict-exit-code", "0", "--", "echo", "ran"];
+        let ran = kvdb.run(&report);
+        assert!(ran.code == 0 && ran.out == "ran\n", "{ran:?}");
+    });
 }
 
 #[test]

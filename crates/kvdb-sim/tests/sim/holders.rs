@@ -43,8 +43,8 @@ impl Request {
     }
 
     pub(crate) fn job(client: &Client, name: &str) -> Self {
-        // The ledger's delay is below its TTLs, which protects a holder only where the delay caps `valid_until`.
-        let has_recovery = client.ledger.backend.recovery().is_some_and(|recovery| !recovery.records_ttls);
+        // The ledger's delay is below its TTLs, which protects a holder only where the delay always caps `valid_until`.
+        let has_recovery = client.ledger.backend.recovery().is_some_and(|recovery| recovery.durable_after.is_none());
         Self { has_recovery, ..Self::claim(name) }
     }
 

@@ -22,6 +22,8 @@ const SECOND: Duration = Duration::from_secs(1);
 const DELAY: Duration = Duration::from_secs(16);
 /// The delay with the margin of the store.
 const CLOSED: Duration = Duration::from_secs(17);
+/// The age of a key from which PostgreSQL's holders trust their whole TTL.
+const SETTLED: Duration = Duration::from_secs(30);
 const LONG_TTL: Duration = Duration::from_secs(600);
 
 /// Counts a client's calls. It can blind the client's watches, and hold the replies to its conditional writes back.
@@ -296,7 +298,7 @@ async fn another_refused_write_names_the_time_left_and_can_be_repeated() -> Resu
     assert_eq!(kv.create("plain", "v").lease(&lease).await.unwrap_err(), ErrorKind::AlreadyExists);
     let claim = async || kv.txn().when(txn::absent("b")).then(txn::put("b", "v").lease(&lease)).await;
     let refusals = [
-        kv.create("a", "v").ttl(LONG_TTL).await.unwrap_err(),
+        kv.create("a", "v").ttl(DELAY).await.unwrap_err(),
         kv.txn().when(txn::present("c")).otherwise(txn::put("c", "v").lease(&lease)).await.unwrap_err(),
         claim().await.unwrap_err(),
     ];
@@ -307,7 +309,7 @@ async fn another_refused_write_names_the_time_left_and_can_be_repeated() -> Resu
     let ErrorKind::Recovering { left } = *refusals[2].kind() else { panic!("{refusals:?}") };
     assert!(DELAY < left && left < CLOSED, "{left:?}");
     sleep(left).await;
-    kv.create("a", "v").ttl(LONG_TTL).await?;
+    kv.create("a", "v").ttl(DELAY).await?;
     assert!(claim().await?.succeeded);
     Ok(())
 }
@@ -327,25 +329,103 @@ async fn the_option_sets_the_delay_and_zero_turns_it_off() -> Result<()> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn postgres_delays_only_after_a_loss_and_a_long_lock_for_its_ttl() -> Result<()> {
-    let long = Duration::from_secs(160);
+async fn postgres_delays_only_after_a_loss_and_for_one_delay_whatever_the_ttl() -> Result<()> {
     let sim = Sim::like(Profile::Postgres);
     let holder = sim.client("holder")?;
     let next = sim.client("next")?;
     sim.outage();
     sim.recover();
-    holder.lock("long").ttl(long).wait(Duration::ZERO).await?.release().await?;
-    let usual = holder.try_lock("usual").await?;
-    let lasting = holder.lock("long").ttl(long).await?;
-    let ends = [usual.valid_until().unwrap(), lasting.valid_until().unwrap()];
-    let lost = tokio::time::Instant::now();
-    assert!(ends[1] > (lost + long / 2).into_std());
+    let queue = Queue::new(&holder, "q").ttl(LONG_TTL);
+    queue.put("job").await?;
+    // The lock's lease is older than its key.
+    let old = holder.try_lock("old").ttl(LONG_TTL).await?;
+    holder.lock("again").ttl(LONG_TTL).await?.release().await?;
+    sleep(2 * SETTLED).await;
+    let first = holder.lock("first").ttl(LONG_TTL).await?;
+    let again = holder.lock("again").ttl(LONG_TTL).await?;
+    let job = queue.next().await?;
     sim.cut("holder");
-    assert_eq!(sim.lose_writes(2), 2);
-    for (name, end) in ["usual", "long"].into_iter().zip(ends) {
-        next.lock(name).await?.release().await?;
-        let now = tokio::time::Instant::now().into_std();
-        assert!(now > end && now < end + long / 8, "{name} after {:?}", lost.elapsed());
+    assert_eq!(sim.lose_writes(3), 3);
+    let lost = Instant::now();
+    let _taken = (next.lock("first").await?, next.lock("again").await?, Queue::new(&next, "q").next().await?);
+    assert_eq!(lost.elapsed().as_secs(), CLOSED.as_secs());
+    timeout(SECOND, async { tokio::join!(first.lost(), again.lost(), job.lost()) }).await.unwrap();
+    assert_eq!([first.valid_until(), again.valid_until(), job.valid_until()], [None; 3]);
+    assert!(old.is_held() && next.try_lock("old").await.is_err());
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn postgres_trusts_a_long_ttl_once_a_replica_must_have_the_key() -> Result<()> {
+    let sim = Sim::like(Profile::Postgres);
+    let kv = sim.client("a")?;
+    let queue = Queue::new(&kv, "q").ttl(LONG_TTL);
+    // The second round reuses the leases, and that of the job has not been renewed for a while.
+    for _ in 0..2 {
+        queue.put("job").await?;
+        let job = queue.next().await?;
+        let lock = kv.lock("l").ttl(LONG_TTL).await?;
+        let began = Instant::now();
+        while began.elapsed() < 2 * SETTLED {
+            for left in [lock.valid_until(), job.valid_until()].map(left) {
+                assert!(left > DELAY / 2, "{left:?}");
+                assert!(left <= DELAY || began.elapsed() >= SETTLED, "{left:?} after {:?}", began.elapsed());
+                assert!(left > LONG_TTL - DELAY || began.elapsed() < SETTLED + DELAY / 2, "{left:?}");
+            }
+            sleep(SECOND).await;
+        }
+        sim.outage();
+        sleep(LONG_TTL / 2).await;
+        sim.recover();
+        assert!(lock.is_held());
+        lock.release().await?;
+        job.finish().await?;
+        sleep(LONG_TTL / 6).await;
+    }
+    let unprotected = sim.client_with("b", "", &Options::new().set("recovery_delay", "0s"))?;
+    assert!(left(unprotected.lock("l").ttl(LONG_TTL).await?.valid_until()) > LONG_TTL - DELAY);
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_long_outage_ends_a_new_lock_for_good_and_its_waiter_queues_again() -> Result<()> {
+    let sim = Sim::like(Profile::Postgres);
+    let lock = sim.client("holder")?.lock("l").ttl(LONG_TTL).await?;
+    let waiter = sim.client("waiter")?;
+    let outage = async {
+        sleep(SECOND).await;
+        sim.outage();
+        sleep(2 * DELAY).await;
+        sim.recover();
+        sleep(DELAY).await;
+        assert!(!lock.is_held());
+        drop(lock);
+        Instant::now()
+    };
+    let (next, dropped) = tokio::join!(waiter.lock("l").ttl(LONG_TTL).into_future(), outage);
+    assert!(next?.is_held() && dropped.elapsed() < DELAY);
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_plain_ttl_above_the_delay_does_not_wait_for_it() -> Result<()> {
+    for profile in [Profile::Redis, Profile::Postgres] {
+        let sim = Sim::like(profile);
+        let kv = sim.client("a")?;
+        sim.lose_writes(0);
+        let lease = kv.lease(LONG_TTL).await?;
+        kv.create("put", "v").ttl(LONG_TTL).await?;
+        assert_eq!(kv.create("put", "v").ttl(LONG_TTL).await.unwrap_err(), ErrorKind::AlreadyExists);
+        let marking = |key| kv.txn().when(txn::absent(key)).then(txn::put(key, "v").ttl(LONG_TTL));
+        assert!(marking("txn").await?.succeeded);
+        for refused in [
+            kv.create("a", "v").ttl(DELAY).await.unwrap_err(),
+            kv.create("a", "v").lease(&lease).await.unwrap_err(),
+            marking("a").then(txn::put("b", "v").ttl(DELAY)).await.unwrap_err(),
+            marking("a").then(txn::put("b", "v").lease(&lease)).await.unwrap_err(),
+        ] {
+            assert!(matches!(refused.kind(), ErrorKind::Recovering { .. }), "{refused}");
+        }
     }
     Ok(())
 }

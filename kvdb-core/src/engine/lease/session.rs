@@ -86,12 +86,22 @@ impl SessionUse {
         self
     }
 
+    /// Returns the earliest moment at which the lease can expire or another waiter can take the key's place.
+    pub(crate) fn valid_until(&self) -> Instant {
+        self.held_key.valid_until(self.session.valid_until())
+    }
+
+    /// Returns whether the lease or the waiter's key has run out for lack of a renewal.
+    pub(crate) fn has_lapsed(&self) -> bool {
+        self.session.has_lapsed() || self.held_key.has_lapsed()
+    }
+
     /// Returns whether neither the lease nor the waiter's key is known to be lost.
     pub(crate) fn is_alive(&self) -> bool {
         self.session.is_alive() && !self.held_key.is_lost()
     }
 
-    /// Resolves when the lease is lost, or a keep-alive has found the waiter's key lost.
+    /// Resolves when the lease is lost, or the waiter's key is.
     pub(crate) async fn until_lost(&self) {
         tokio::select! {
             biased;
@@ -228,7 +238,7 @@ pub(super) async fn renew(keys: &HeldKeys, lease: &LeaseId, ttl: Duration, expir
             Ok(expires) => return Some(*expires),
             Err(ErrorKind::LeaseNotFound | ErrorKind::StoreGone | ErrorKind::Closed) => return None,
             // Retry at a fixed interval instead of backing off, to fit enough attempts in before the lease expires.
-            Err(_) => next = next.min(later(ttl / 20)),
+            Err(_) => next = next.min(later(keys.first_validity(ttl) / 20)),
         }
     }
 }

@@ -419,7 +419,8 @@ impl LockGuard {
     ///
     /// This deadline is one TTL after the last successful keep-alive was sent, measured by a clock that stops while the
     /// machine is suspended. It is at most 60 seconds away on Consul, and at most one `recovery_delay` away on Redis.
-    /// kvdb sends at least three keep-alives per TTL, and each successful one extends the deadline.
+    /// On PostgreSQL, that limit applies during the first 30 seconds after you have requested the lock. kvdb sends at least
+    /// three keep-alives per TTL, and each successful one extends the deadline.
     ///
     /// If the store stops responding, [`LockGuard::lost`] resolves only after the deadline has passed, so check this
     /// method instead if your work needs time to stop. [Contract 8.5](crate::contract#8.5) lists the failures in which

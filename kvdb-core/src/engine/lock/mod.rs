@@ -78,6 +78,8 @@ pub(crate) struct LockSettings {
     pub(crate) on_fatal: Option<FatalCallback>,
     pub(crate) wait: Duration,
     pub(crate) hold: Option<Duration>,
+    /// How long a call may wait for a recovery delay without using up its `wait`.
+    pub(crate) recovery_wait: Duration,
 }
 
 impl Locks {

@@ -18,7 +18,7 @@ use super::leases::{self, ClaimLease};
 use super::outcome::{log_if_failed, report_buried};
 use super::{Job, Queue};
 use crate::backend::Backoff;
-use crate::engine::for_recipes::{HeldKey, ToTheEnd};
+use crate::engine::for_recipes::{BeforeWrite, HeldKey, ToTheEnd};
 use crate::recipes::supervisor::can_pass;
 use crate::{
     Bytes, CallOptions, Error, ErrorKind, Fence, KvPair, Kvdb as _, KvdbExt as _, Result, Retry, Txn, TxnOp, TxnReply,
@@ -51,8 +51,7 @@ struct SentClaim {
     candidate: Candidate,
     /// `None` once the lease has passed to the job, or the claim has certainly failed.
     lease: Option<ClaimLease>,
-    /// The epoch of the store before the claim was sent.
-    epoch: u64,
+    before: BeforeWrite,
     _claiming: Arc<()>,
 }
 
@@ -157,7 +156,7 @@ async fn prepare(queue: &Queue, candidate: Candidate) -> Result<ControlFlow<Clai
         queue: queue.clone(),
         candidate,
         lease: Some(lease),
-        epoch: queue.kv.engine().recovery().map_or(0, |recovery| recovery.epoch),
+        before: queue.kv.engine().before_write(queue.ttl),
         _claiming: Arc::clone(&queue.shared.claiming),
     };
     Ok(ControlFlow::Continue((Request::Claim(Box::new(claim)), txn)))
@@ -301,7 +300,7 @@ impl SentClaim {
         let engine = self.queue.kv.engine();
         let fence = engine.fence(claim)?;
         let lease = self.lease.as_ref().ok_or_else(mismatched)?;
-        let held_key = engine.held_key(&lease.kept.id, &fence, self.epoch).await;
+        let held_key = engine.held_key(&lease.kept.id, &fence, self.before).await;
         if held_key.is_lost() {
             return Err(Error::new(ErrorKind::LockLost, "the store may have lost the claim"));
         }

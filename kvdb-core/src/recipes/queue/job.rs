@@ -376,10 +376,11 @@ impl Job {
     ///
     /// If your work needs time to stop, watch this deadline as you would
     /// [`LockGuard::valid_until`](crate::LockGuard::valid_until). It falls one TTL after the last successful keep-alive
-    /// was sent. On Consul, a job has no lock delay.
+    /// was sent, or sooner on Redis and PostgreSQL. On Consul, a job has no lock delay.
     #[must_use]
     pub fn valid_until(&self) -> Option<std::time::Instant> {
-        self.lease.kept.valid_until().filter(|_| !self.claim.is_lost() && !self.queue.kv.engine().is_closed())
+        let deadline = self.claim.valid_until(self.lease.kept.valid_until()?.into());
+        (!self.claim.is_lost() && !self.queue.kv.engine().is_closed()).then(|| deadline.into_std())
     }
 
     /// Returns a fence for writes that must not happen once the job has been lost.

@@ -300,7 +300,7 @@ const OWN_SIGNAL: Duration = Duration::from_millis(100);
 impl Work {
     async fn run(self, kv: &Handle, store: &Variables, is_patient: bool, out: Output) -> Result<(), Failure> {
         let ttl = self.ttl.unwrap_or_else(|| kv.limits().nearest_ttl(DEFAULT_TTL));
-        let grace = Grace::capped("job", ttl, kv.engine().lease_validity(ttl), self.grace)?;
+        let grace = Grace::of_job(kv, ttl, self.grace)?;
         let mut queue = recipes::Queue::new(kv, &self.name).ttl(ttl).worker_id(this_process());
         let mut signals = Signals::for_job()?;
         if let Some(tries) = self.tries {

@@ -19,7 +19,7 @@ use super::line::{Line, Seat};
 use super::queue::{Directory, Position, Queue, WaiterKeys, lease_lost};
 use super::tail::Tail;
 use crate::engine::core::closed_error;
-use crate::engine::deadline::{Deadline, later, rounded};
+use crate::engine::deadline::{Deadline, later, later_than, rounded};
 use crate::engine::keys::pair;
 use crate::engine::lease::SessionUse;
 use crate::types::{Cancellation, LockPurpose, LockRole, Mutex};
@@ -57,6 +57,8 @@ pub(crate) struct Request {
     timeout: Duration,
     until: Instant,
     wait: Duration,
+    /// What is left of [`LockSettings::recovery_wait`](super::LockSettings::recovery_wait).
+    recovery_wait: Duration,
     mode: LockMode,
     purpose: LockPurpose,
     /// `None` if the waiter reads the whole queue.
@@ -89,10 +91,11 @@ impl Locks {
         let directory = self.directory(name, layout)?;
         let ttl = options.ttl.unwrap_or(self.ttl);
         self.leases.check_ttl(ttl)?;
-        let (wait, hold) = {
-            let settings = self.settings.lock();
-            (options.wait.unwrap_or(settings.wait), options.hold.or(settings.hold).filter(|hold| !hold.is_zero()))
-        };
+        let settings = self.settings.lock();
+        let wait = options.wait.unwrap_or(settings.wait);
+        let hold = options.hold.or(settings.hold).filter(|hold| !hold.is_zero());
+        let recovery_wait = settings.recovery_wait;
+        drop(settings);
         let id = options.id.unwrap_or_else(|| self.core.random.holder_id());
         // Read the whole queue if the call doesn't wait, because its error names the holder, or if the store has
         // claims, which can be anywhere in the queue.
@@ -114,6 +117,7 @@ impl Locks {
             timeout: options.timeout.unwrap_or(self.core.timeout),
             until: later(wait),
             wait,
+            recovery_wait,
             mode: options.mode,
             purpose: options.purpose,
             tail: Tail::of(options.mode).filter(|_| reads_tail && self.core.has(Capabilities::NATIVE_TXN)),
@@ -131,23 +135,24 @@ impl Locks {
 }
 
 impl Request {
-    async fn run(self, mut dropped: Dropped) -> Result<LockGuard> {
-        let held_keys = &self.locks.leases.held_keys;
-        let epoch = held_keys.epoch();
+    async fn run(mut self, mut dropped: Dropped) -> Result<LockGuard> {
+        let held_keys = Arc::clone(&self.locks.leases.held_keys);
+        let mut before = held_keys.before_write(self.ttl);
         let (mut waiter, listed) = loop {
             match self.enter().await {
                 Ok(Place::InQueue { waiter, listed }) => break (*waiter, listed),
                 Ok(Place::Beside(holder)) => return Err(self.stand_by(&holder, &mut dropped).await),
                 Err(error) => self.wait_for_recovery(error, &mut dropped).await?,
             }
+            before = held_keys.before_write(self.ttl);
         };
         let Waiter { entry, session, .. } = &mut waiter;
-        session.held_key = held_keys.add(&session.lease, &entry.key, entry.modified, epoch, self.timeout).await;
+        session.held_key = held_keys.add(&session.lease, &entry.key, entry.modified, before, self.timeout).await;
         let outcome = tokio::select! {
             biased;
             error = self.until_given_up(&mut dropped) => Err(error),
             () = waiter.session.until_lost() => Err(lease_lost()),
-            acquired = self.acquire(&waiter, listed, epoch) => acquired,
+            acquired = self.acquire(&waiter, listed, before.epoch) => acquired,
             () = tokio::time::sleep_until(self.until) => self.check_at_deadline(&waiter).await,
             // Boxed to keep this large future out of calls that don't have to wait.
             never = async { Box::pin(self.locks.report_long_wait(&self.name, &self.directory, self.purpose)).await },
@@ -193,9 +198,12 @@ impl Request {
     }
 
     /// Waits out a recovery delay as if another process held the lock. Any other error is returned unchanged.
-    async fn wait_for_recovery(&self, error: Error, dropped: &mut Dropped) -> Result<()> {
+    async fn wait_for_recovery(&mut self, error: Error, dropped: &mut Dropped) -> Result<()> {
         let ErrorKind::Recovering { left } = *error.kind() else { return Err(error) };
-        if Instant::now() >= self.until {
+        if let Some(rest) = self.recovery_wait.checked_sub(left) {
+            self.recovery_wait = rest;
+            self.until = later_than(self.until.max(Instant::now()), left);
+        } else if Instant::now() >= self.until {
             let refused = Error::new(ErrorKind::LockTimeout { holder: None }, error.message().to_owned());
             return Err(if self.role == LockRole::Any { refused.with_retry(Retry::Safe) } else { error });
         }
