@@ -20,6 +20,7 @@ use crate::commit::Writer;
 use crate::config::{PostgresConfig, limits};
 use crate::error::unexpected;
 use crate::program::{self, Program};
+use crate::schema::RECOVERY_LEVEL;
 use crate::state::Client;
 use crate::{lease, list, poll, prepare, read, recovery, upkeep, watch};
 
@@ -171,6 +172,9 @@ impl Backend for PostgresBackend {
             return program::outcome(batch, rows);
         }
         prepare::before_write(&self.0.client).await?;
+        if batch.is_claim() {
+            prepare::ensure_level(&self.0.client, RECOVERY_LEVEL).await?;
+        }
         let (call, bytes, notification) = Program::commit(batch, self.0.client.config.recovery_delay);
         program::outcome(batch, writer.write(call, bytes, notification).await?)
     }
@@ -189,8 +193,12 @@ impl Backend for PostgresBackend {
         } else if prepare::must_only_read(&self.0.client).await? {
             return read::txn(&self.0.client, txn).await;
         }
+        if txn.is_claim() {
+            prepare::ensure_level(&self.0.client, RECOVERY_LEVEL).await?;
+        }
         let (bytes, notification) = (program.bytes, std::mem::take(&mut program.notification));
-        let call = program.into_call(self.0.client.config.recovery_delay);
+        let delay = if txn.skips_recovery_delay { Duration::ZERO } else { self.0.client.config.recovery_delay };
+        let call = program.into_call(delay);
         program::reply(txn, writer.write(call, bytes, notification).await?)
     }
 

@@ -13,32 +13,37 @@ use crate::schema::{self, READ_ONLY_LEVEL};
 use crate::state::{Client, Mode};
 use crate::{store, subscription, upkeep};
 
-/// Fails with `ReadOnly` if the store is at [`READ_ONLY_LEVEL`], and the handle cannot migrate it. At other levels, a
-/// connected handle sends no request.
+/// Fails with `ReadOnly` if the store is at [`READ_ONLY_LEVEL`], and the handle cannot migrate it.
 pub(crate) async fn ensure_writable(client: &Arc<Client>) -> Result<()> {
+    ensure_level(client, READ_ONLY_LEVEL + 1).await
+}
+
+/// Fails with `ReadOnly` if the store exists below the level `needed`, and the handle cannot migrate it. Otherwise, a connected
+/// handle sends no request.
+pub(crate) async fn ensure_level(client: &Arc<Client>, needed: usize) -> Result<()> {
     if client.store.level() == 0 {
         // A new handle learns the level when it connects.
         client.link().await?;
     }
-    let writable = || (!client.store.is_read_only()).then_some(());
-    if writable().is_some() {
+    let reached = || (!client.store.is_below(needed)).then_some(());
+    if reached().is_some() {
         return Ok(());
     }
     client
         .lookups
-        .unless_late(client.store.migrating.make(writable, Box::pin(migrate_for_write(Arc::clone(client)))))
+        .unless_late(client.store.migrating.make(reached, Box::pin(migrate(Arc::clone(client), needed))))
         .await
 }
 
-/// Inspects a read-only store again, because another client may have migrated it, and migrates it if the handle may.
-async fn migrate_for_write(client: Arc<Client>) -> Result<()> {
+/// Inspects an old store again, because another client may have migrated it, and migrates it if the handle may.
+async fn migrate(client: Arc<Client>, needed: usize) -> Result<()> {
     let link = client.link_for_writes().await?;
     let mut found = link.promptly(store::inspect(&client, &link)).await?;
     if client.config.create != Create::Never {
         found = link.promptly(schema::migrate(&link, found)).await?;
     }
     link.promptly(store::adopt(&client, &link, &found)).await?;
-    if found.level == READ_ONLY_LEVEL { Err(schema::not_migrated(&link.schema)) } else { Ok(()) }
+    if found.level < needed { Err(schema::not_migrated(&link.schema, found.level)) } else { Ok(()) }
 }
 
 /// Must precede each write. The first call creates the store if that was deferred, and deletes old history, because a
@@ -59,10 +64,9 @@ async fn prepare(client: Arc<Client>) -> Result<()> {
         let found = link.promptly(store::inspect(&client, &link)).await?;
         let found = link.promptly(store::provide(&link, found)).await?;
         link.promptly(store::adopt(&client, &link, &found)).await?;
-        store::warn_if_outdated(&client);
     }
     if client.store.is_read_only() {
-        return Err(schema::not_migrated(&link.schema));
+        return Err(schema::not_migrated(&link.schema, READ_ONLY_LEVEL));
     }
     client.store.is_prepared.store(true, Relaxed);
     // The write can proceed even if trimming fails.

@@ -32,7 +32,7 @@ pub(crate) const COUNT: i32 = 8;
 /// Lets a list of names leave out their revisions. A store below level 4 ignores it.
 const WITHOUT_REVISIONS: i32 = 16;
 
-/// The transactions, conditions and operations of one call of `write`; `sql/001.sql` describes the arguments.
+/// The transactions, conditions and operations of one call of `write`; `sql/functions/writes.sql` describes the arguments.
 #[derive(Default)]
 pub(crate) struct Program {
     parent: Vec<i32>,

@@ -1,5 +1,6 @@
-//! Inspects, creates and migrates a store's tables and functions. A store's *level* is the number of migration steps that
-//! have run.
+//! Inspects, creates and migrates a store's tables and functions. A store's *level* says which release last defined them.
+//!
+//! A migration runs the [`STEPS`] that the store lacks, and then installs all [`FUNCTIONS`].
 
 use kvdb_core::{Error, ErrorKind, Result};
 use kvdb_net::invalid;
@@ -8,14 +9,34 @@ use crate::error::{NOTICE, empty_table};
 use crate::link::{Link, column};
 use crate::session;
 
-/// The SQL that leads to each level, starting with an empty schema. A released step never changes.
-const STEPS: &[&str] = &[
-    include_str!("../sql/001.sql"),
-    include_str!("../sql/002.sql"),
-    include_str!("../sql/003.sql"),
-    include_str!("../sql/004.sql"),
-    include_str!("../sql/005.sql"),
+/// The level that this release creates. `kvdb_level` in `sql/functions/store.sql` returns the same number.
+const LEVEL: usize = 6;
+
+/// The changes to tables and rows that a level needs.
+struct Step {
+    level: usize,
+    sql: &'static str,
+}
+
+/// A store runs each step once, so a change to a released step would never reach it.
+const STEPS: &[Step] = &[
+    Step { level: 1, sql: include_str!("../sql/001.sql") },
+    Step { level: 2, sql: include_str!("../sql/002.sql") },
+    Step { level: 6, sql: include_str!("../sql/006.sql") },
 ];
+
+/// Every function of the store, and what follows their installation. A change to a released function needs a new [`LEVEL`].
+const FUNCTIONS: &str = concat!(
+    include_str!("../sql/functions/store.sql"),
+    include_str!("../sql/functions/failovers.sql"),
+    include_str!("../sql/functions/commits.sql"),
+    include_str!("../sql/functions/writes.sql"),
+    include_str!("../sql/functions/reads.sql"),
+    include_str!("../sql/functions/deadlines.sql"),
+    include_str!("../sql/functions/leases.sql"),
+    include_str!("../sql/functions/upkeep.sql"),
+    include_str!("../sql/finish.sql"),
+);
 
 /// The level that has the recovery delay, and whose `hello` describes the copy of the store.
 pub(crate) const RECOVERY_LEVEL: usize = 5;
@@ -28,7 +49,7 @@ const VERSION: i32 = 1;
 
 /// What a schema contains.
 pub(crate) struct Found {
-    /// How many steps have run; 0 if there is no store.
+    /// It is 0 if there is no store.
     pub(crate) level: usize,
     /// Whether the role has the rights of the store's owner.
     is_owner: bool,
@@ -126,19 +147,15 @@ pub(crate) fn not_found(schema: &str) -> Error {
     )
 }
 
-/// The error for a write to a store at [`READ_ONLY_LEVEL`].
-pub(crate) fn not_migrated(schema: &str) -> Error {
-    Error::new(
-        ErrorKind::ReadOnly,
-        format!(
-            "the store in schema `{schema}` is at level {READ_ONLY_LEVEL}, and must be migrated before a write: {}",
-            how_to_migrate(schema)
-        ),
-    )
-}
-
-pub(crate) fn how_to_migrate(schema: &str) -> String {
-    format!("as its owner, run `kvdb --store 'postgres://OWNER@HOST/DATABASE?schema={schema}&create=true' ls`")
+/// The error for a write at [`READ_ONLY_LEVEL`], or for a claim below [`RECOVERY_LEVEL`].
+pub(crate) fn not_migrated(schema: &str, level: usize) -> Error {
+    let refused =
+        if level == READ_ONLY_LEVEL { "a write" } else { "a lock or a job, which a failover could give two holders" };
+    let message = format!(
+        "the store in schema `{schema}` is at level {level}, and must be migrated before {refused}: as its owner, run \
+         `kvdb --store 'postgres://OWNER@HOST/DATABASE?schema={schema}&create=true' ls`"
+    );
+    Error::new(ErrorKind::ReadOnly, message)
 }
 
 /// Creates a missing store.
@@ -158,7 +175,7 @@ pub(crate) async fn create(link: &Link) -> Result<Found> {
 
 /// Migrates an old store if the role owns it. A store that cannot be migrated now keeps its level.
 pub(crate) async fn migrate(link: &Link, found: Found) -> Result<Found> {
-    if found.level >= STEPS.len() || !found.is_owner {
+    if found.level >= LEVEL || !found.is_owner {
         return Ok(found);
     }
     if let Err(error) = run_steps(link, 1).await {
@@ -178,20 +195,25 @@ async fn run_steps(link: &Link, lowest_level: usize) -> Result<()> {
     session::check_progress(link).await?;
     let schema = &link.schema;
     let catalog = catalog(schema);
-    let step = |(done, sql)| format!("IF present.level <= {done} THEN EXECUTE $step${sql}$step$; END IF;");
-    let steps: String = STEPS.iter().enumerate().map(step).collect();
+    let step =
+        |Step { level, sql }: &Step| format!("IF present.level < {level} THEN EXECUTE $step${sql}$step$; END IF;");
+    let steps: String = STEPS.iter().map(step).collect();
     let sql = format!(
         "-- \"{schema}\".migrate()
         DO $steps$ DECLARE present record; BEGIN
             PERFORM pg_advisory_xact_lock(1802921058, hashtext('{schema}'));
             {catalog} INTO present;
-            IF present.other IS NOT NULL OR present.level < {lowest_level} THEN RETURN; END IF;
+            IF present.other IS NOT NULL OR present.level < {lowest_level} OR present.level >= {LEVEL} THEN RETURN; END IF;
             IF present.space IS NULL THEN CREATE SCHEMA \"{schema}\"; END IF;
             IF present.owner <> current_user THEN PERFORM set_config('role', present.owner, true); END IF;
             SET LOCAL search_path = \"{schema}\", pg_temp;
             SET LOCAL lock_timeout = '1500ms';
+            PERFORM set_config(
+                'kvdb.earlier_functions', ARRAY(SELECT oid FROM pg_proc WHERE pronamespace = present.space)::text, true
+            );
             {steps}
-            -- The steps switch it off, and a crash must not take the store from a client behind a pooler.
+            EXECUTE $step${FUNCTIONS}$step$;
+            -- The functions switch it off, and a crash must not take the store from a client behind a pooler.
             SET LOCAL synchronous_commit = local;
         END $steps$"
     );

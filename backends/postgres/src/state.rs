@@ -71,10 +71,8 @@ pub(crate) struct Store {
     pub(crate) level: AtomicUsize,
     pub(crate) is_prepared: AtomicBool,
     pub(crate) preparing: Attempts,
-    /// Lets concurrent writes to a read-only store share one attempt to migrate it.
+    /// Lets concurrent writes that need a higher level share one attempt to migrate it.
     pub(crate) migrating: Attempts,
-    /// Whether the handle has warned that the store needs a migration.
-    pub(crate) has_warned: AtomicBool,
     /// See [`Found::created`]. It is 0 if unknown.
     pub(crate) created: AtomicI64,
     pub(crate) epochs: Epochs,
@@ -93,6 +91,11 @@ impl Store {
     /// See [`Found::level`].
     pub(crate) fn level(&self) -> usize {
         self.level.load(Relaxed)
+    }
+
+    /// Returns whether the store existed below this level when the handle last inspected it.
+    pub(crate) fn is_below(&self, level: usize) -> bool {
+        (1..level).contains(&self.level())
     }
 
     /// Returns whether the store was at [`READ_ONLY_LEVEL`] when the handle last inspected it.

@@ -10,10 +10,10 @@ use kvdb_net::Call as Kind;
 
 use crate::call::Call;
 use crate::config::Create;
-use crate::error::{NOTICE, error, vanished};
+use crate::error::{error, vanished};
 use crate::expiry::expire;
 use crate::link::Link;
-use crate::schema::{self, Found, READ_ONLY_LEVEL, RECOVERY_LEVEL};
+use crate::schema::{self, Found, READ_ONLY_LEVEL};
 use crate::state::{Client, Mode};
 use crate::subscription;
 
@@ -70,24 +70,8 @@ pub(crate) async fn refresh_level(client: &Client, link: &Link) -> Result<()> {
 /// that history.
 pub(crate) async fn adopt(client: &Client, link: &Link, found: &Found) -> Result<()> {
     client.store.record(found);
-    if client.config.create != Create::OnWrite {
-        warn_if_outdated(client);
-    }
     let Some(kept) = client.config.own_history().filter(|_| found.level > READ_ONLY_LEVEL) else { return Ok(()) };
     link.run(Call::new("kvdb_keep").number(kept)).await.map(drop).map_err(|source| error(Kind::Read, source))
-}
-
-/// Warns once if the store takes writes, but lacks the recovery delay.
-pub(crate) fn warn_if_outdated(client: &Client) {
-    let level = client.store.level();
-    if level > READ_ONLY_LEVEL && level < RECOVERY_LEVEL && !client.store.has_warned.swap(true, Relaxed) {
-        let schema = &client.config.schema;
-        tracing::warn!(
-            target: NOTICE,
-            "the store in schema `{schema}` is at level {level}, where a failover can give a lock two holders: {}",
-            schema::how_to_migrate(schema)
-        );
-    }
 }
 
 /// Does the work that a passive handle has skipped when it connected, and makes it active.

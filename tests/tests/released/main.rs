@@ -18,7 +18,7 @@ fn main() -> ExitCode {
     if let Some(code) = kvdb_tests::command::child() {
         return code;
     }
-    let mut tests = vec![test("released steps of the PostgreSQL schema never change", postgres::steps_are_pinned)];
+    let mut tests = Vec::new();
     for store in kvdb_tests::stores().plain {
         match store.name() {
             "redb" => tests.extend(files::tests().into_iter().chain(formats::tests())),
@@ -27,6 +27,10 @@ fn main() -> ExitCode {
                 tests.push(test(
                     "level 1 is read-only until the named command has run [postgres]",
                     postgres::level_1_is_read_only_until_the_named_command_has_run,
+                ));
+                tests.push(test(
+                    "functions change only with the level [postgres]",
+                    postgres::functions_change_only_with_the_level,
                 ));
                 tests.push(test("reads of a missing store create nothing [postgres]", postgres::reads_create_nothing));
             }

@@ -1,29 +1,11 @@
-//! Tests that released PostgreSQL migrations are unchanged, and that databases created by releases still open.
+//! Tests that PostgreSQL databases created by releases still open.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 
 use kvdb_servers::{Postgres, PostgresSetup};
-use sha2::{Digest as _, Sha256};
 
 use crate::fixture::{Store, bytes, expected};
-
-/// Each released step with its SHA-256. A database runs a step once, so it would never get a change.
-const STEPS: &[(&str, &str)] = &[
-    ("001.sql", "f40e7247d95cf7c1cbe84f12e87c5b5eb1f891329276c58ab4ba0f78add45486"),
-    ("002.sql", "dff748ee11ed54a2203a230f13d78825ac0025006bbe4f419b597d82630026ab"),
-    ("003.sql", "bb45fed423c7490ae2918218c204e7d07257aed9aa21fd4e08d3570bd9aa5d62"),
-    ("004.sql", "d4c16ad611af080495af32f28fa99b18ecf76c9de7b095af8b9b8825a0872af6"),
-    ("005.sql", "5d02e822be241d84a092a586e9774588dcd0fb7ffa0b8be3102734d04efd2bd4"),
-];
-
-pub(crate) fn steps_are_pinned() {
-    for (name, released) in STEPS {
-        let sql = fs::read(format!("{}/../backends/postgres/sql/{name}", env!("CARGO_MANIFEST_DIR"))).unwrap();
-        let hash = Sha256::digest(sql).iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat();
-        assert_eq!(hash, *released, "{name} is released: undo the change, and put it into a new step");
-    }
-}
 
 /// Starts a server, and restores a fixture on it.
 fn restored(name: &str) -> Postgres {
@@ -42,7 +24,24 @@ fn restored(name: &str) -> Postgres {
 pub(crate) fn opens_whole(name: &str) {
     let server = restored(name);
     store(&server, "").assert_whole(name);
-    assert_eq!(server.psql(0, "postgres", "SELECT kvdb.kvdb_level(), version FROM kvdb.hello()").unwrap(), "5|1");
+    assert_eq!(server.psql(0, "postgres", "SELECT kvdb.kvdb_level(), version FROM kvdb.hello()").unwrap(), "6|1");
+}
+
+/// A store at the newest level is not migrated, so it would never get a change that keeps the level.
+pub(crate) fn functions_change_only_with_the_level() {
+    let functions = |server: &Postgres| {
+        store(server, "&create=true").run(&["ls"]);
+        let bodies = "SELECT proname, md5(prosrc) FROM pg_proc WHERE pronamespace = 'kvdb'::regnamespace ORDER BY 1";
+        server.psql(0, "postgres", bodies).unwrap()
+    };
+    let migrated = restored("postgres-5/postgres.sql");
+    let current = functions(&migrated);
+    let dump = format!("{}/postgres.sql", env!("CARGO_TARGET_TMPDIR"));
+    fs::write(&dump, migrated.postgres_script("pg_dump --no-owner --schema=kvdb postgres").unwrap() + "\n").unwrap();
+    assert!(
+        functions(&restored("postgres-6/postgres.sql")) == current,
+        "if level 6 is released, add a level. Otherwise, run `gzip -9n <{dump} >tests/fixtures/released/postgres-6/postgres.sql.gz`"
+    );
 }
 
 pub(crate) fn level_1_is_read_only_until_the_named_command_has_run() {

@@ -143,8 +143,6 @@ async fn upkeep_and_vacuum_do_not_hold_up_a_replica() {
     run("ALTER TABLE @.leases SET (autovacuum_enabled = false)");
     churn();
     until("the rows count as dead", async || run("SELECT pg_stat_get_dead_tuples('@.leases'::regclass)") != "0").await;
-    // Released clients call this.
-    run("SELECT @.shrink(50000)");
     sleep(Duration::from_secs(11)).await;
     assert_eq!(file(), before);
     run("VACUUM @.leases");

@@ -59,7 +59,7 @@ pub(super) fn pass(seconds: i64) -> String {
 
 /// Returns how long the store will refuse to create `key` under a lease.
 async fn delay_of(kv: &Handle, key: &str) -> Option<Duration> {
-    match kv.put(key, "1").ttl(HOUR).if_absent().await {
+    match kv.create(key, "1").lease(&kv.lease(HOUR).await.unwrap()).await {
         Ok(_) => None,
         Err(error) => match error.kind() {
             ErrorKind::Recovering { left } => Some(*left),
@@ -86,11 +86,10 @@ async fn a_promotion_does_not_hand_on_a_lock_before_its_holder_has_stopped() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs: postgres; run: gate"]
-async fn the_delay_stops_only_claims_and_only_a_long_lock_waits_longer() {
+async fn the_delay_stops_only_claims_and_is_no_longer_for_a_lock_that_once_had_a_long_ttl() {
     let pair = Pair::start();
     let holder = pair.connect().await;
     let long = holder.lock("long").ttl(HOUR).await.unwrap();
-    assert!(long.valid_until().unwrap() > std::time::Instant::now() + HOUR / 2, "the TTL is capped");
     long.release().await.unwrap();
     holder.put("seen/1", "1").ttl(HOUR).if_absent().await.unwrap();
     pair.disconnect_replica();
@@ -101,6 +100,7 @@ async fn the_delay_stops_only_claims_and_only_a_long_lock_waits_longer() {
     assert_eq!(kv.try_lock("usual").await.unwrap_err(), ErrorKind::LockTimeout { holder: None });
     kv.put("session", "1").ttl(HOUR).await.unwrap();
     kv.put("plain", "1").if_absent().await.unwrap();
+    kv.put("marker", "1").if_absent().ttl(HOUR).await.unwrap();
     kv.put("seen/1", "2").ttl(HOUR).if_value("1").await.unwrap();
     let unguarded = handle(&pair.servers, &pair.config, Options::new().set("recovery_delay", "0s")).await;
     unguarded.try_lock("long").await.unwrap().release().await.unwrap();
@@ -114,16 +114,39 @@ async fn the_delay_stops_only_claims_and_only_a_long_lock_waits_longer() {
     })
     .await;
 
-    pair.on(1, &pass(700)).unwrap();
-    assert_eq!(delay_of(&kv, "seen/2").await, None);
-    kv.try_lock("usual").await.unwrap().release().await.unwrap();
-    kv.try_lock("long/inner").await.unwrap().release().await.unwrap();
     // A crash doesn't end the delay.
     pair.servers.member(1).unwrap().restart().unwrap();
-    let kv = pair.connect().await;
-    assert_eq!(kv.try_lock("long").await.unwrap_err(), ErrorKind::LockTimeout { holder: None });
-    pair.on(1, &pass(3_200)).unwrap();
-    kv.try_lock("long").await.unwrap().release().await.unwrap();
+    let kv = pair.patient().await;
+    assert!(delay_of(&kv, "seen/2").await.is_some());
+    pair.on(1, &pass(700)).unwrap();
+    assert_eq!(delay_of(&kv, "seen/2").await, None);
+    for name in ["usual", "long"] {
+        kv.try_lock(name).await.unwrap().release().await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: postgres; run: gate"]
+async fn a_promotion_starts_the_delay_once_although_the_server_hides_its_timeline() {
+    for hides_start in [false, true] {
+        let mut pair = Pair::start();
+        pair.config.username = Some("app".to_owned());
+        let hide = "CREATE ROLE app LOGIN; ALTER DATABASE postgres OWNER TO app;
+            ALTER FUNCTION pg_current_wal_insert_lsn RENAME TO hidden;
+            CREATE FUNCTION pg_catalog.pg_current_wal_insert_lsn() RETURNS pg_lsn LANGUAGE plpgsql AS 'BEGIN RAISE ''refused''; END'";
+        pair.on(0, hide).unwrap();
+        if hides_start {
+            pair.on(0, "REVOKE ALL ON FUNCTION pg_postmaster_start_time FROM PUBLIC").unwrap();
+        }
+        let holder = pair.connect().await;
+        holder.put("setting", "1").await.unwrap();
+        pair.disconnect_replica();
+        let _lock = holder.try_lock("job").await.unwrap();
+        pair.fail_over();
+        assert!(delay_of(&pair.patient().await, "claim").await.is_some(), "hides its start: {hides_start}");
+        pair.on(1, &pass(700)).unwrap();
+        assert_eq!(delay_of(&pair.patient().await, "claim").await, None);
+    }
 }
 
 /// These are the calls of 0.1.14. Its claim is the first write after the promotion, and the refusal rolls that back.
@@ -220,38 +243,10 @@ async fn a_read_only_session_can_be_the_first_after_the_server_has_changed() {
 #[ignore = "needs: postgres; run: gate"]
 async fn a_clock_that_goes_back_restarts_the_delay_instead_of_extending_it() {
     let config = owner();
-    let kv = handle(server(), &config, Options::new().set("recovery_delay", "100ms")).await;
+    let kv = handle(server(), &config, Options::new().set("recovery_delay", "1s")).await;
     kv.put("setting", "1").await.unwrap();
     sql(server(), &config, "UPDATE @.meta SET timeline = 'restored'");
     kv.put("setting", "2").await.unwrap();
     sql(server(), &config, &pass(-86_400));
     until("the delay ends", async || kv.put("claim", "1").ttl(Duration::from_secs(1)).if_absent().await.is_ok()).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs: postgres; run: gate"]
-async fn the_ttls_of_locks_are_noted_once_stay_hidden_and_are_bounded() {
-    let config = owner();
-    let run = |text: &str| sql(server(), &config, text);
-    let kv = handle(server(), &config, Options::new()).await;
-    let mut watch = kv.watch_tree("").await.unwrap();
-    for (name, seconds) in [("usual", 16), ("long", 60), ("long", 600), ("long", 60), ("old", 60)] {
-        kv.lock(name).ttl(Duration::from_secs(seconds)).await.unwrap().release().await.unwrap();
-    }
-    let _held = kv.lock("held").ttl(HOUR).await.unwrap();
-    let notes =
-        || run("SELECT string_agg(ttl::text, ' ' ORDER BY key) FROM @.log WHERE revision < 0 AND key LIKE '%/'");
-    assert_eq!(notes(), "3600000 600000 60000");
-    kv.put("setting", "1").await.unwrap();
-    assert_eq!(watch.next().await.unwrap().unwrap().pair().unwrap().key, "setting");
-    assert_eq!(kv.list("").names().await.unwrap(), ["setting"]);
-
-    let trim = "SELECT setval('@.kvdb_marked_at', 1), @.kvdb_trim(NULL, false)";
-    run("UPDATE @.log SET revision = revision + 41 * 86400000000 WHERE revision < 0 AND key NOT LIKE '%long%'");
-    until("the old note is gone", async || !run(trim).is_empty() && notes() == "3600000 600000").await;
-    run("INSERT INTO @.log SELECT min(revision) + n, 0, 1, 0, 0, NULL, 17000, n::text::bytea, NULL
-        FROM @.log, generate_series(1, 10500) AS n GROUP BY n");
-    let count = || run("SELECT count(*) FROM @.log WHERE revision < 0");
-    until("the oldest notes are gone", async || !run(trim).is_empty() && count() == "10001").await;
-    assert_eq!(notes(), "3600000 600000");
 }

@@ -256,7 +256,7 @@ async fn a_working_store_without_an_index_keeps_its_level_until_it_is_repaired()
         let warning = warnings::all().into_iter().find(|warning| warning.contains(&config.schema)).unwrap();
         run(repair_in(&warning));
         Connected::to(&server().endpoints(), config.clone()).await.assert_works().await;
-        assert_eq!(run("SELECT @.kvdb_level()"), "5");
+        assert_eq!(run("SELECT @.kvdb_level()"), "6");
     }
 }
 

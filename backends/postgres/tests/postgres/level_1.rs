@@ -2,7 +2,7 @@
 
 use kvdb_core::ErrorKind;
 
-use super::shared_server::{create_at_level, create_statements, sql};
+use super::shared_server::{create_at_level, create_statements, released_step, sql};
 use super::*;
 
 const PUT: &str = "SELECT @.put(true, 'a', '1', NULL, NULL, 0)";
@@ -55,10 +55,7 @@ async fn a_reader_expires_leases_but_takes_the_duty_only_once_the_store_is_migra
     run("SELECT @.grant_lease(7, 1)");
     until("the lease is deleted", async || run("SELECT count(*) FROM @.leases") == "0").await;
     assert_eq!(run("SELECT last_value FROM @.duty"), duty);
-    run(&format!(
-        "SET search_path = @, pg_temp; {}",
-        concat!(include_str!("../../sql/002.sql"), include_str!("../../sql/003.sql"))
-    ));
+    run(&format!("SET search_path = @, pg_temp; {} {}", released_step(2), released_step(3)));
     run("SELECT setval('@.kvdb_marked_at', 1)");
     until("the reader trims", async || run("SELECT last_value > 1 FROM @.kvdb_marked_at") == "t").await;
 }

@@ -212,23 +212,28 @@ async fn leases_expire_after_the_rows_were_loaded_into_a_new_store() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs: postgres; run: gate"]
-async fn a_dump_of_level_4_replaces_a_migrated_store() {
+async fn a_dump_of_an_earlier_level_replaces_a_migrated_store() {
     let shop = Shop::without_tables().await;
     shop.sql(&format!(
         "{}; SELECT put(true, 'setting', '1', NULL, NULL, 0)",
-        create_statements(4).replace('@', "kvdb")
+        create_statements(5).replace('@', "kvdb")
     ));
     shop.run(restores::DUMP).await;
     let kv = shop.connect().await;
-    kv.put("setting", "2").await.unwrap();
-    assert_eq!(shop.sql("SELECT kvdb.kvdb_level()"), "5");
+    // The dump doesn't know the newer functions, so it can neither drop the schema nor create it again.
+    let despite_two_errors = format!("{} 2>&1 | grep 'errors ignored on restore: 2'", restores::CLEAN);
+    let in_one_transaction = "pg_restore --clean --if-exists --file=restore.sql backup.dump
+        psql -q -1 -v ON_ERROR_STOP=1 shop -c 'DROP SCHEMA kvdb CASCADE' -f restore.sql";
+    for restore in [&despite_two_errors, in_one_transaction] {
+        kv.put("setting", "2").await.unwrap();
+        assert_eq!(shop.sql("SELECT kvdb.kvdb_level()"), "6");
 
-    shop.run(restores::CLEAN_IN_ONE_TRANSACTION).await;
+        shop.run(restore).await;
 
-    assert_eq!(shop.sql("SELECT kvdb.kvdb_level()"), "4");
-    assert_eq!(kv.get("setting").await.unwrap().unwrap().value, "1");
-    assert_eq!(shop.connect().await.get("setting").await.unwrap().unwrap().value, "1");
-    assert_eq!(shop.sql("SELECT kvdb.kvdb_level()"), "5");
+        assert_eq!(shop.sql("SELECT kvdb.kvdb_level()"), "5");
+        assert_eq!(kv.get("setting").await.unwrap().unwrap().value, "1");
+        assert_eq!(shop.connect().await.get("setting").await.unwrap().unwrap().value, "1");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

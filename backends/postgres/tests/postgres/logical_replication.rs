@@ -252,7 +252,7 @@ async fn each_write_of_the_app_makes_a_client_maintain_a_paused_copy() {
             _ => copy.compact(Revision::new(2)).await.unwrap(),
         }
         assert!(moving.is_maintained(), "{call}");
-        assert_eq!(moving.green("SELECT kvdb.kvdb_level(), last_value FROM kvdb.kvdb_kept"), "5|50000", "{call}");
+        assert_eq!(moving.green("SELECT kvdb.kvdb_level(), last_value FROM kvdb.kvdb_kept"), "6|50000", "{call}");
         let duty = moving.green("SELECT last_value FROM kvdb.duty");
         until_blocking("the client is on duty", || moving.green("SELECT last_value FROM kvdb.duty") != duty);
         drop(copy);
@@ -281,7 +281,7 @@ async fn a_reader_maintains_the_store_once_the_subscription_has_ended() {
     assert!(!moving.is_maintained());
     moving.green("DROP SUBSCRIPTION move");
     until_blocking("the leases have deadlines", || moving.is_maintained());
-    assert_eq!(moving.green("SELECT kvdb.kvdb_level(), last_value FROM kvdb.kvdb_kept"), "5|50000");
+    assert_eq!(moving.green("SELECT kvdb.kvdb_level(), last_value FROM kvdb.kvdb_kept"), "6|50000");
     moving.expires_after_an_hour(&copy, "session").await;
     assert_eq!(changes(&mut feed).await, ["-session"]);
 }

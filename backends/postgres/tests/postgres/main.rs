@@ -7,10 +7,10 @@
 
 mod crashes;
 mod credentials;
-mod current_sql;
 mod deployments;
 mod dns;
 mod dropped_database;
+mod earlier_levels;
 mod errors;
 mod failovers;
 mod gateways;
@@ -18,7 +18,6 @@ mod hidden_sessions;
 mod incomplete_schema;
 mod leases;
 mod level_1;
-mod level_4;
 mod libpq;
 mod lists;
 mod live_restores;

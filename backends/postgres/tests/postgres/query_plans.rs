@@ -84,7 +84,11 @@ async fn the_session_that_has_migrated_a_small_store_reads_few_rows() {
     }
     sql(&server, &config, "SELECT count(*) FROM @.put(true, 'a', '1', NULL, NULL, 0); ANALYZE @.log, @.flushed");
     let session = neighbour(&server.endpoints()[0]).await;
-    let migration = format!("SET search_path = {}, pg_temp; {}", config.schema, include_str!("../../sql/004.sql"));
+    let mut migration = format!("SET search_path = {}, pg_temp; SET kvdb.earlier_functions = '{{}}';", config.schema);
+    for file in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/sql/functions")).unwrap() {
+        migration += &std::fs::read_to_string(file.unwrap().path()).unwrap();
+    }
+    migration += include_str!("../../sql/finish.sql");
     session.batch_execute(&migration).await.unwrap();
     grow(&server, &config);
 

@@ -26,13 +26,17 @@ pub(super) fn create_at_level(server: &Cluster, config: &PostgresConfig, level: 
 
 /// Returns the SQL that creates a store of a released level in the schema `@`.
 pub(super) fn create_statements(level: usize) -> String {
-    let steps = [
-        include_str!("../../sql/001.sql"),
-        include_str!("../../sql/002.sql"),
-        include_str!("../../sql/003.sql"),
-        include_str!("../../sql/004.sql"),
-    ];
-    format!("CREATE SCHEMA @; SET search_path = @, pg_temp; {}", steps[..level].concat())
+    let steps: String = (1..=level).map(released_step).collect();
+    format!("CREATE SCHEMA @; SET search_path = @, pg_temp; {steps}")
+}
+
+/// Returns the SQL with which releases up to 0.2.0 have reached a level.
+pub(super) fn released_step(level: usize) -> String {
+    let file = format!("{}/../../tests/fixtures/released/postgres-steps/{level:03}.sql.gz", env!("CARGO_MANIFEST_DIR"));
+    let unpacked = std::process::Command::new("gzip").args(["--decompress", "--stdout", &file]).output().unwrap();
+    assert!(unpacked.status.success(), "{unpacked:?}");
+    // Without indentation, all steps fit into one argument of psql.
+    String::from_utf8(unpacked.stdout).unwrap().split_inclusive('\n').map(|line| line.trim_start_matches(' ')).collect()
 }
 
 pub(super) async fn neighbour(endpoint: &str) -> tokio_postgres::Client {
@@ -92,9 +96,9 @@ async fn the_migration_keeps_rights_owners_and_foreign_objects() {
     assert_eq!(run("SELECT to_regproc('@.kvdb_level')"), "");
 
     write(&open(server(), &config).await, "c", "1").await;
-    assert_eq!(run("SELECT @.kvdb_level(), version FROM @.hello()"), "5|1");
+    assert_eq!(run("SELECT @.kvdb_level(), version FROM @.hello()"), "6|1");
     assert_eq!(foreign(), before);
-    run("SET ROLE app@; SELECT @.kvdb_trim(10, false), @.shrink(1)");
+    run("SET ROLE app@; SELECT @.kvdb_trim(10, false), @.kvdb_rewrite(1000000)");
     assert_eq!(run("SELECT has_function_privilege('public', '@.kvdb_trim(bigint, bool)', 'EXECUTE')"), "f");
     write(&early, "d", "1").await;
     assert_eq!(names(&open(server(), &app).await, &KeyRange::all()).await, ["a", "c", "d"]);
@@ -107,16 +111,19 @@ async fn the_migration_from_level_2_keeps_clients_and_the_settings_of_functions(
     let run = |text: &str| sql(server(), &config, text);
     create_at_level(server(), &config, 2);
     run("CREATE ROLE app@ LOGIN; GRANT USAGE ON SCHEMA @ TO app@; GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA @ TO app@");
+    let earlier =
+        run("SELECT array_agg(oid) FROM pg_proc WHERE pronamespace = '@'::regnamespace AND proname <> 'shrink'");
     let functions = || {
-        run(
-            "SELECT oid, proowner, prosecdef, proconfig, proacl FROM pg_proc WHERE pronamespace = '@'::regnamespace ORDER BY 1",
-        )
+        run(&format!(
+            "SELECT oid, proowner, prosecdef, ARRAY(SELECT unnest(proconfig) ORDER BY 1), proacl FROM pg_proc
+            WHERE oid = ANY ('{earlier}') ORDER BY 1"
+        ))
     };
     let before = functions();
     let early = open(server(), &with!(config.clone(), username = Some(format!("app{}", config.schema)))).await;
     assert_eq!(write(&early, "a", "1").await.get(), 2);
     let migrated = write(&open(server(), &config).await, "a", "1").await;
-    assert_eq!(run("SELECT @.kvdb_level(), version FROM @.hello()"), "5|1");
+    assert_eq!(run("SELECT @.kvdb_level(), version FROM @.hello()"), "6|1");
     assert_eq!(functions(), before);
     assert_eq!(write(&early, "a", "1").await, migrated.next());
 }
@@ -223,11 +230,11 @@ async fn a_serializable_default_works_and_stays_for_the_neighbour() {
 #[test]
 #[ignore = "needs: postgres; run: gate"]
 fn the_damage_of_the_release_is_found() {
-    let (config, first) = (owner(), include_str!("../../sql/001.sql"));
+    let config = owner();
     let run = |text: &str| sql(server(), &config, text);
     run("CREATE SCHEMA @; CREATE FUNCTION @.total() RETURNS int AS 'SELECT 1' LANGUAGE sql;
         CREATE SCHEMA @_app; CREATE TABLE @_app.meta (version int)");
-    run(&format!("SET search_path = @, pg_temp; {first} {}", include_str!("../../sql/002.sql")));
+    run(&format!("SET search_path = @, pg_temp; {} {}", released_step(1), released_step(2)));
     let found = server().psql(0, "postgres", include_str!("../../sql/damage.sql")).unwrap();
     let found: Vec<_> = found.lines().filter_map(|line| line.strip_prefix(&config.schema)?.split('|').next()).collect();
     assert_eq!(found, [".total()", "_app.meta"]);
