@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use crate::ext::many;
 use crate::ext::writer::Expected;
 pub use crate::monitor::{Monitor, Report};
-use crate::recipes::{Engine, LeasedKeys, Queue};
+use crate::recipes::{Engine, Job, LeasedKeys, Queue};
 use crate::registry::BackendFactory;
 use crate::{Error, ErrorKind, Handle, KvPair, Kvdb, ListOptions, Options, Result, Revision};
 
@@ -92,4 +92,9 @@ pub async fn release_locks(kv: &Handle) {
 #[must_use]
 pub fn is_claiming(queue: &Queue) -> bool {
     queue.is_claiming()
+}
+
+/// Lets another worker have a job whose work has been stopped, as soon as the store can be reached. The attempt counts.
+pub fn abandon(job: Job) {
+    job.abandon();
 }

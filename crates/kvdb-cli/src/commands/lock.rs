@@ -184,6 +184,10 @@ impl Lock {
             (Some(last_run), Ok(status)) if status.success() && !expired => last_run.record(&lock, began).await,
             _ => Ok(()),
         };
+        if matches!(ended, Err(Failure::Store(_))) && grace.starts_short() && context.timeout.is_none() {
+            // A signal or an error leaves the release its usual attempt.
+            let _ = signals.interrupt(self.until_releasable(kv)).await;
+        }
         let released = lock.release().await;
         let status = ended?;
         if expired {
@@ -192,6 +196,16 @@ impl Lock {
         }
         job::report_release("lock", released);
         recorded.and_then(|()| job::exit_like(status))
+    }
+
+    /// Waits for the store after an outage has ended the command. If kvdb left now, nobody could take the lock for a whole TTL.
+    async fn until_releasable(&self, kv: &Handle) -> Result<(), Failure> {
+        let read = async || outage::require_reply(kv.lock_holder(&self.name).await);
+        if read().await.is_ok() {
+            return Ok(());
+        }
+        note("the command was ended; waiting for the store, to release the lock");
+        outage::outlast(self.ttl.unwrap_or_else(|| kv.lock_ttl()), read).await
     }
 
     /// Reports a busy lock and returns `--conflict-exit-code`, but only if the error names a holder, because that

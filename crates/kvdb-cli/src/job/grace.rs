@@ -42,6 +42,11 @@ impl Grace {
         Ok(Self { current, full, first_validity })
     }
 
+    /// Returns whether the command can be ended long before the TTL is over.
+    pub(crate) fn starts_short(&self) -> bool {
+        self.current != self.full
+    }
+
     /// Returns the deadlines for the holder's latest `valid_until`.
     pub(super) fn deadlines(&mut self, valid_until: Instant) -> Deadlines {
         if valid_until.saturating_duration_since(Instant::now()) > self.first_validity {

@@ -44,6 +44,7 @@ mod many_shards;
 mod min_interval;
 mod mirror;
 mod operator_commands;
+mod postgres;
 mod queue_jobs;
 mod redis;
 mod restore;

@@ -408,6 +408,21 @@ async fn a_long_outage_ends_a_new_lock_for_good_and_its_waiter_queues_again() ->
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_new_job_that_a_long_outage_has_ended_runs_again_when_the_store_is_back() -> Result<()> {
+    let sim = Sim::like(Profile::Postgres);
+    let queue = Queue::new(&sim.client("worker")?, "q").ttl(LONG_TTL);
+    queue.put("job").await?;
+    let lost = queue.next().await?;
+    sim.outage();
+    timeout(CLOSED, lost.lost()).await.unwrap();
+    sim.recover();
+    let again = timeout(DELAY, queue.next()).await.expect("the job is free")?;
+    assert_eq!((&again.id, again.attempt), (&lost.id, 2));
+    assert_eq!(lost.finish().await.unwrap_err(), ErrorKind::LockLost);
+    again.finish().await
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_plain_ttl_above_the_delay_does_not_wait_for_it() -> Result<()> {
     for profile in [Profile::Redis, Profile::Postgres] {
         let sim = Sim::like(profile);

@@ -125,7 +125,8 @@ impl Job {
 
     /// Keeps the lease for the next job, unless the claim is still on it.
     fn keep_lease(self) {
-        if self.has_ended() {
+        // The lease of a lapsed claim may be about to be revoked.
+        if self.has_ended() && !self.claim.has_lapsed() {
             leases::keep(&self.queue, self.lease);
         }
     }
@@ -184,7 +185,7 @@ impl Job {
     /// Returns whether an earlier write whose reply was lost has removed the claim. Other workers never remove a claim
     /// from a live lease.
     async fn has_ended_its_claim(&self, outcome: Outcome<'_>) -> bool {
-        if !self.is_in_doubt() || self.lease.kept.is_lost() {
+        if !self.is_in_doubt() || self.lease.kept.is_lost() || self.claim.has_lapsed() {
             return false;
         }
         // The claim wrote `tries/ID`. Every way of ending the claim, except expiry, deletes or rewrites that key.
@@ -362,6 +363,11 @@ impl Job {
         self.lease.kept.close().await
     }
 
+    /// Ends the claim as if it had expired, as soon as the store can be reached.
+    pub(crate) fn abandon(mut self) {
+        self.lease.kept.revoke_on_drop(true);
+    }
+
     /// Resolves when another worker may receive the job, for example because the store has been unreachable for too long.
     pub async fn lost(&self) {
         tokio::select! {
@@ -407,6 +413,10 @@ impl Owned for Job {
 
     fn mark_lost(&self) {
         self.outcome.report(Outcome::Lost);
+        // Such a claim has outlived its holder's trust, and would keep the job from other workers for a whole TTL.
+        if self.claim.has_lapsed() {
+            self.queue.kv.engine().revoke_later(self.lease.kept.id.clone());
+        }
     }
 }
 

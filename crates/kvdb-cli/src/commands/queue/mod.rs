@@ -391,7 +391,10 @@ impl Work {
                     Err(error) => Some(format!("{failure}; {error}")),
                 }
             }
-            Err(Failure::Store(lost)) => Some(lost.to_string()),
+            Err(Failure::Store(lost)) => {
+                kvdb::internal::abandon(job);
+                Some(lost.to_string())
+            }
             Err(failure) if !signals.received => {
                 let _ = job.give_back().await;
                 return Err(failure);

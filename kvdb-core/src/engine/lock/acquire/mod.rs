@@ -200,8 +200,9 @@ impl Request {
     /// Waits out a recovery delay as if another process held the lock. Any other error is returned unchanged.
     async fn wait_for_recovery(&mut self, error: Error, dropped: &mut Dropped) -> Result<()> {
         let ErrorKind::Recovering { left } = *error.kind() else { return Err(error) };
-        if let Some(rest) = self.recovery_wait.checked_sub(left) {
-            self.recovery_wait = rest;
+        let is_excused = left <= self.recovery_wait;
+        self.recovery_wait = self.recovery_wait.saturating_sub(left);
+        if is_excused {
             self.until = later_than(self.until.max(Instant::now()), left);
         } else if Instant::now() >= self.until {
             let refused = Error::new(ErrorKind::LockTimeout { holder: None }, error.message().to_owned());
