@@ -1,4 +1,4 @@
--- Deletes the rows that recorded the long TTLs of locks, and a function that no client calls.
+-- Deletes the rows that recorded the long TTLs of locks, and a function that does nothing.
 --
 -- Levels 3 to 5 have changed only functions, so they have no file.
 

@@ -1,16 +1,15 @@
--- Completes a migration, after the functions have been installed. The setting `kvdb.earlier_functions` has the numbers of the
--- functions that existed before. The schema may also have an app's functions, which must stay as they are.
+-- Completes a migration, after the functions have been installed. The setting `kvdb.earlier_functions` maps the number of each
+-- function that existed before to the transaction that had written it. The schema may also have an app's functions, which must
+-- stay as they are.
 
 DO $$
 DECLARE
+    earlier jsonb := current_setting('kvdb.earlier_functions');
     installed regprocedure[] := ARRAY(
-        SELECT oid FROM pg_proc WHERE pronamespace = current_schema()::regnamespace
-            AND xmin = (SELECT xmin FROM pg_proc WHERE oid = 'kvdb_level()'::regprocedure)
+        SELECT oid FROM pg_proc
+        WHERE pronamespace = current_schema()::regnamespace AND xmin::text IS DISTINCT FROM earlier ->> oid::text
     );
-    added text := (
-        SELECT string_agg(name::text, ', ') FROM unnest(installed) AS name
-        WHERE name <> ALL (current_setting('kvdb.earlier_functions')::oid[])
-    );
+    added text := (SELECT string_agg(name::text, ', ') FROM unnest(installed) AS name WHERE NOT earlier ? name::oid::text);
     called regprocedure;
     allowed text;
 BEGIN

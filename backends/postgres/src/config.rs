@@ -175,7 +175,7 @@ pub struct PostgresConfig {
     /// How long to refuse new locks and jobs after a promotion or a restore. Use the same value in all processes. Zero disables
     /// the delay, which is safe with synchronous replication. Default: 16 s.
     ///
-    /// During its first 30 s, a lock or a job doesn't survive an outage that is longer than this delay, whatever its TTL.
+    /// For about its first 30 s, a lock or a job survives only the outages that it would if its TTL were this delay.
     #[serde(with = "duration")]
     pub recovery_delay: Duration,
     /// Whether the options said `sslmode=require`, which another driver's option may have raised in `sslmode`.

@@ -64,6 +64,7 @@ async fn prepare(client: Arc<Client>) -> Result<()> {
         let found = link.promptly(store::inspect(&client, &link)).await?;
         let found = link.promptly(store::provide(&link, found)).await?;
         link.promptly(store::adopt(&client, &link, &found)).await?;
+        store::warn_if_outdated(&client);
     }
     if client.store.is_read_only() {
         return Err(schema::not_migrated(&link.schema, READ_ONLY_LEVEL));

@@ -5,7 +5,7 @@
 use kvdb_core::{Error, ErrorKind, Result};
 use kvdb_net::invalid;
 
-use crate::error::{NOTICE, empty_table};
+use crate::error::{INCOMPLETE, NOTICE, empty_table};
 use crate::link::{Link, column};
 use crate::session;
 
@@ -88,7 +88,10 @@ fn catalog(schema: &str) -> String {
             CASE WHEN own.oid IS NULL THEN (
                 SELECT pg_describe_object(classid, objid, 0) FROM pg_depend
                 WHERE refclassid = 'pg_namespace'::regclass AND refobjid = space.oid AND deptype = 'n' LIMIT 1
-            ) END AS other
+            ) END AS other,
+            own.oid IS NULL AND EXISTS (
+                SELECT FROM pg_proc WHERE pronamespace = space.oid AND proname = 'kvdb_life'
+            ) AS has_remains
         FROM (SELECT) AS one LEFT JOIN pg_namespace space ON nspname = '{schema}'
         LEFT JOIN pg_proc own ON pronamespace = space.oid AND proname = 'begin_write' AND prosrc LIKE '%1802921058%'"
     )
@@ -107,6 +110,14 @@ pub(crate) async fn inspect(link: &Link) -> Result<Found> {
             ErrorKind::Unavailable,
             "the server is a read-only replica: name the primary, or all servers of the cluster",
         ));
+    }
+    // The dump of an earlier level doesn't know the newer functions, so `pg_restore --clean` leaves them behind.
+    if column(&row, "has_remains")? {
+        let message = format!(
+            "{INCOMPLETE}: the schema `{schema}` has only some of its functions. Wait if a restore is running, or else drop the \
+             schema and restore it again"
+        );
+        return Err(Error::new(ErrorKind::Unavailable, message));
     }
     let level = usize::try_from(column::<i32>(&row, "level")?).unwrap_or_default();
     let mut found = Found {
@@ -149,8 +160,11 @@ pub(crate) fn not_found(schema: &str) -> Error {
 
 /// The error for a write at [`READ_ONLY_LEVEL`], or for a claim below [`RECOVERY_LEVEL`].
 pub(crate) fn not_migrated(schema: &str, level: usize) -> Error {
-    let refused =
-        if level == READ_ONLY_LEVEL { "a write" } else { "a lock or a job, which a failover could give two holders" };
+    let refused = if level == READ_ONLY_LEVEL {
+        "a write"
+    } else {
+        "a lock, a job or another claim, which a failover could give two holders"
+    };
     let message = format!(
         "the store in schema `{schema}` is at level {level}, and must be migrated before {refused}: as its owner, run \
          `kvdb --store 'postgres://OWNER@HOST/DATABASE?schema={schema}&create=true' ls`"
@@ -208,9 +222,8 @@ async fn run_steps(link: &Link, lowest_level: usize) -> Result<()> {
             IF present.owner <> current_user THEN PERFORM set_config('role', present.owner, true); END IF;
             SET LOCAL search_path = \"{schema}\", pg_temp;
             SET LOCAL lock_timeout = '1500ms';
-            PERFORM set_config(
-                'kvdb.earlier_functions', ARRAY(SELECT oid FROM pg_proc WHERE pronamespace = present.space)::text, true
-            );
+            PERFORM set_config('kvdb.earlier_functions', coalesce(jsonb_object_agg(oid::text, xmin::text), '{{}}')::text, true)
+                FROM pg_proc WHERE pronamespace = present.space;
             {steps}
             EXECUTE $step${FUNCTIONS}$step$;
             -- The functions switch it off, and a crash must not take the store from a client behind a pooler.
@@ -223,6 +236,13 @@ async fn run_steps(link: &Link, lowest_level: usize) -> Result<()> {
 /// Warns before the store is created, because a handle that loses the reply to that cannot tell who has created it.
 async fn warn_of_publications(link: &Link) -> Result<()> {
     let schema = &link.schema;
+    // A rejected statement closes a pooled connection, so the privilege is checked first.
+    if !column(
+        &link.row("SELECT has_table_privilege('pg_publication', 'SELECT') AS is_visible", &[]).await?,
+        "is_visible",
+    )? {
+        return Ok(());
+    }
     // `pg_depend` has the schemas of a publication, and unlike `pg_publication_namespace`, it exists before PostgreSQL 15.
     let sql = format!(
         "SELECT min(pubname::text) AS name FROM pg_publication WHERE puballtables OR EXISTS (

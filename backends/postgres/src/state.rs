@@ -73,6 +73,8 @@ pub(crate) struct Store {
     pub(crate) preparing: Attempts,
     /// Lets concurrent writes that need a higher level share one attempt to migrate it.
     pub(crate) migrating: Attempts,
+    /// Whether the handle has warned that the store needs a migration.
+    pub(crate) has_warned: AtomicBool,
     /// See [`Found::created`]. It is 0 if unknown.
     pub(crate) created: AtomicI64,
     pub(crate) epochs: Epochs,

@@ -10,10 +10,10 @@ use kvdb_net::Call as Kind;
 
 use crate::call::Call;
 use crate::config::Create;
-use crate::error::{error, vanished};
+use crate::error::{NOTICE, error, vanished};
 use crate::expiry::expire;
 use crate::link::Link;
-use crate::schema::{self, Found, READ_ONLY_LEVEL};
+use crate::schema::{self, Found, READ_ONLY_LEVEL, RECOVERY_LEVEL};
 use crate::state::{Client, Mode};
 use crate::subscription;
 
@@ -70,8 +70,19 @@ pub(crate) async fn refresh_level(client: &Client, link: &Link) -> Result<()> {
 /// that history.
 pub(crate) async fn adopt(client: &Client, link: &Link, found: &Found) -> Result<()> {
     client.store.record(found);
+    if client.config.create != Create::OnWrite {
+        warn_if_outdated(client);
+    }
     let Some(kept) = client.config.own_history().filter(|_| found.level > READ_ONLY_LEVEL) else { return Ok(()) };
     link.run(Call::new("kvdb_keep").number(kept)).await.map(drop).map_err(|source| error(Kind::Read, source))
+}
+
+/// Warns once if the store takes writes, but no claims.
+pub(crate) fn warn_if_outdated(client: &Client) {
+    let store = &client.store;
+    if store.is_below(RECOVERY_LEVEL) && !store.is_read_only() && !store.has_warned.swap(true, Relaxed) {
+        tracing::warn!(target: NOTICE, "{}", schema::not_migrated(&client.config.schema, store.level()).message());
+    }
 }
 
 /// Does the work that a passive handle has skipped when it connected, and makes it active.

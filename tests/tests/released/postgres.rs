@@ -30,11 +30,11 @@ pub(crate) fn opens_whole(name: &str) {
 /// A store at the newest level is not migrated, so it would never get a change that keeps the level.
 pub(crate) fn functions_change_only_with_the_level() {
     let functions = |server: &Postgres| {
-        store(server, "&create=true").run(&["ls"]);
         let bodies = "SELECT proname, md5(prosrc) FROM pg_proc WHERE pronamespace = 'kvdb'::regnamespace ORDER BY 1";
         server.psql(0, "postgres", bodies).unwrap()
     };
     let migrated = restored("postgres-5/postgres.sql");
+    store(&migrated, "&create=true").run(&["ls"]);
     let current = functions(&migrated);
     let dump = format!("{}/postgres.sql", env!("CARGO_TARGET_TMPDIR"));
     fs::write(&dump, migrated.postgres_script("pg_dump --no-owner --schema=kvdb postgres").unwrap() + "\n").unwrap();

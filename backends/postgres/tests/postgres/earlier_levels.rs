@@ -2,6 +2,7 @@
 
 use kvdb_core::recipes::Queue;
 use kvdb_core::{ErrorKind, Handle, KvdbExt, Options, txn};
+use kvdb_test_helpers::warnings;
 
 use super::failovers::pass;
 use super::shared_server::{create_at_level, handle, sql};
@@ -19,6 +20,7 @@ async fn app(config: &PostgresConfig) -> Handle {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs: postgres; run: gate"]
 async fn a_store_without_a_recovery_delay_refuses_only_locks_and_claims_until_it_is_migrated() {
+    warnings::collect();
     for level in 2..=4 {
         let config = owner();
         create_at_level(server(), &config, level);
@@ -36,6 +38,7 @@ async fn a_store_without_a_recovery_delay_refuses_only_locks_and_claims_until_it
             let command = format!("?schema={}&create=true' ls", config.schema);
             assert!(error == ErrorKind::ReadOnly && error.message().contains(&command), "level {level}: {error}");
         }
+        assert_eq!(warnings::all().iter().filter(|text| text.contains(&config.schema)).count(), 1);
         app.create("plain", "1").await.unwrap();
         app.create("marker", "1").ttl(SOON).await.unwrap();
         app.put("leased", "1").lease(&lease).await.unwrap();
@@ -104,6 +107,14 @@ async fn a_migrated_store_has_the_definition_of_a_new_one() {
     let definition = async |level: usize| {
         let database = format!("level{level}");
         server.postgres_script(&format!("createdb {database}")).unwrap();
+        // Such a trigger writes each function in a subtransaction.
+        let trigger = "CREATE FUNCTION regrant() RETURNS event_trigger LANGUAGE plpgsql AS $$BEGIN
+                EXECUTE format('GRANT EXECUTE ON FUNCTION %s TO CURRENT_USER', (SELECT object_identity FROM pg_event_trigger_ddl_commands()));
+            EXCEPTION WHEN division_by_zero THEN END$$;
+            CREATE EVENT TRIGGER regrant ON ddl_command_end WHEN TAG IN ('CREATE FUNCTION') EXECUTE FUNCTION regrant()";
+        if level == 5 {
+            server.psql(0, &database, trigger).unwrap();
+        }
         if level > 0 {
             let create = super::shared_server::create_statements(level).replace('@', "kvdb");
             server.psql(0, &database, &create).unwrap();
@@ -111,7 +122,9 @@ async fn a_migrated_store_has_the_definition_of_a_new_one() {
         get(&open(&server, &with!(owner(), database = Some(database.clone()), schema = "kvdb".to_owned())).await, "a")
             .await;
         // A dump can have lines with a random key.
-        server.postgres_script(&format!("pg_dump --schema-only {database} | grep -v 'restrict '")).unwrap()
+        server
+            .postgres_script(&format!("pg_dump --schema-only --schema=kvdb {database} | grep -v 'restrict '"))
+            .unwrap()
     };
     let new = definition(0).await;
     assert!(new.contains("FUNCTION kvdb.write("), "{new}");

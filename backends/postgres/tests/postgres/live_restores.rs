@@ -221,10 +221,10 @@ async fn a_dump_of_an_earlier_level_replaces_a_migrated_store() {
     shop.run(restores::DUMP).await;
     let kv = shop.connect().await;
     // The dump doesn't know the newer functions, so it can neither drop the schema nor create it again.
-    let despite_two_errors = format!("{} 2>&1 | grep 'errors ignored on restore: 2'", restores::CLEAN);
+    let despite_errors = format!("{} 2>&1 | grep 'errors ignored on restore'", restores::CLEAN);
     let in_one_transaction = "pg_restore --clean --if-exists --file=restore.sql backup.dump
         psql -q -1 -v ON_ERROR_STOP=1 shop -c 'DROP SCHEMA kvdb CASCADE' -f restore.sql";
-    for restore in [&despite_two_errors, in_one_transaction] {
+    for restore in [&despite_errors, in_one_transaction] {
         kv.put("setting", "2").await.unwrap();
         assert_eq!(shop.sql("SELECT kvdb.kvdb_level()"), "6");
 
@@ -234,6 +234,11 @@ async fn a_dump_of_an_earlier_level_replaces_a_migrated_store() {
         assert_eq!(kv.get("setting").await.unwrap().unwrap().value, "1");
         assert_eq!(shop.connect().await.get("setting").await.unwrap().unwrap().value, "1");
     }
+
+    shop.run("! pg_restore --clean --if-exists --exit-on-error --dbname=shop backup.dump").await;
+    let config = with!(owner(), database = Some("shop".to_owned()), schema = "kvdb".to_owned());
+    let error = refused(&shop.0.endpoints(), &config).await;
+    assert!(error == ErrorKind::Unavailable && error.message().contains("drop the schema and restore"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -35,6 +35,7 @@ async fn revisions_rise_in_a_copy_of_the_database_for_an_owner_with_few_rights()
     run("postgres", "CREATE ROLE @ LOGIN");
     run("postgres", "CREATE DATABASE @ OWNER @");
     run(&name, "REVOKE ALL ON FUNCTION pg_control_system, pg_walfile_name, pg_relation_filenode, version FROM PUBLIC");
+    run(&name, "REVOKE ALL ON pg_publication FROM PUBLIC");
     let written = async |database: &str| {
         let (username, database) = (Some(name.clone()), Some(database.to_owned()));
         write(
