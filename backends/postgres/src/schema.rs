@@ -222,9 +222,9 @@ async fn run_steps(link: &Link, lowest_level: usize) -> Result<()> {
             IF present.owner <> current_user THEN PERFORM set_config('role', present.owner, true); END IF;
             SET LOCAL search_path = \"{schema}\", pg_temp;
             SET LOCAL lock_timeout = '1500ms';
+            {steps}
             PERFORM set_config('kvdb.earlier_functions', coalesce(jsonb_object_agg(oid::text, xmin::text), '{{}}')::text, true)
                 FROM pg_proc WHERE pronamespace = present.space;
-            {steps}
             EXECUTE $step${FUNCTIONS}$step$;
             -- The functions switch it off, and a crash must not take the store from a client behind a pooler.
             SET LOCAL synchronous_commit = local;

@@ -43,8 +43,8 @@ With --min-interval, a run that exits with 0 is recorded in the key last-run/NAM
 A skipped run exits with 0. If the record cannot be written, kvdb exits with 1. Under cron, use half the period as the interval, \
 and a shorter --wait above zero, so that a waiting host takes over from a run that fails.
 
-A Redis that is new or has restarted, and PostgreSQL after a failover, grant no lock for 17s, so that earlier holders can stop. kvdb \
-waits for that before --wait begins, unless an explicit --timeout is shorter. For tests, add ?recovery_delay=0s to the URI.
+A Redis that is new or has restarted, and PostgreSQL after a failover, grant no lock for 17s, so that earlier holders can stop. That time \
+doesn't count against --wait, unless it is longer than an explicit --timeout. For tests, add ?recovery_delay=0s to the URI.
 
 The command gets the store and the domain in KVDB_URL, without a password that only --store had. If you set KVDB_URL and \
 --store, the command keeps your KVDB_URL.
@@ -177,16 +177,16 @@ impl Lock {
         }
         let variables = child::as_holder(&context.for_child(), &lock.fence(), lock.id());
         let began = SystemTime::now();
-        let ended = Job::new(&self.command, &variables, self.job, grace).run(&lock, signals).await;
+        let mut command = Job::new(&self.command, &variables, self.job, grace);
+        let ended = command.run(&lock, signals).await;
         // If the lock expired before the command ended by itself, the command was not protected.
         let expired = !lock.is_held();
         let recorded = match (&last_run, &ended) {
             (Some(last_run), Ok(status)) if status.success() && !expired => last_run.record(&lock, began).await,
             _ => Ok(()),
         };
-        if matches!(ended, Err(Failure::Store(_))) && grace.starts_short() && context.timeout.is_none() {
-            // A signal or an error leaves the release its usual attempt.
-            let _ = signals.interrupt(self.until_releasable(kv)).await;
+        if command.was_cut_short && context.timeout.is_none() {
+            job::wait_for_store(kv, "lock", self.ttl.unwrap_or_else(|| kv.lock_ttl()), signals).await?;
         }
         let released = lock.release().await;
         let status = ended?;
@@ -196,16 +196,6 @@ impl Lock {
         }
         job::report_release("lock", released);
         recorded.and_then(|()| job::exit_like(status))
-    }
-
-    /// Waits for the store after an outage has ended the command. If kvdb left now, nobody could take the lock for a whole TTL.
-    async fn until_releasable(&self, kv: &Handle) -> Result<(), Failure> {
-        let read = async || outage::require_reply(kv.lock_holder(&self.name).await);
-        if read().await.is_ok() {
-            return Ok(());
-        }
-        note("the command was ended; waiting for the store, to release the lock");
-        outage::outlast(self.ttl.unwrap_or_else(|| kv.lock_ttl()), read).await
     }
 
     /// Reports a busy lock and returns `--conflict-exit-code`, but only if the error names a holder, because that

@@ -42,8 +42,8 @@ impl Grace {
         Ok(Self { current, full, first_validity })
     }
 
-    /// Returns whether the command can be ended long before the TTL is over.
-    pub(crate) fn starts_short(&self) -> bool {
+    /// Returns whether the period has yet to grow.
+    pub(super) fn is_short(&self) -> bool {
         self.current != self.full
     }
 

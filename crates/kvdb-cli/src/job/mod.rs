@@ -16,13 +16,16 @@ use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::ExitStatus;
+use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 pub(crate) use grace::Grace;
 pub(crate) use held::{Held, SelfHealing};
+use kvdb::prelude::*;
 
 use crate::child::Variables;
 use crate::failure::Failure;
+use crate::outage;
 use crate::output::note;
 use crate::signals::{self, Signals};
 
@@ -60,6 +63,9 @@ pub(crate) struct Job<'a> {
     pub(crate) holds: bool,
     /// An environment variable that need not be UTF-8. If the value is `None`, the variable is unset for the command.
     pub(crate) raw_variable: Option<(&'static str, Option<&'a OsStr>)>,
+    /// Whether a loss has ended all of the command's processes while its grace was still short. The store can then keep the lock or
+    /// job for most of its TTL.
+    pub(crate) was_cut_short: bool,
 }
 
 impl<'a> Job<'a> {
@@ -69,20 +75,53 @@ impl<'a> Job<'a> {
         options: JobOptions,
         grace: Grace,
     ) -> Self {
-        Self { command, variables, options, grace, input: None, finishes: false, holds: true, raw_variable: None }
+        Self {
+            command,
+            variables,
+            options,
+            grace,
+            input: None,
+            finishes: false,
+            holds: true,
+            raw_variable: None,
+            was_cut_short: false,
+        }
     }
 
     /// Runs the command while `held` lasts. `signals` come from [`Signals::for_job`].
     ///
     /// # Errors
     /// Fails if `held` is lost, but only after the command has exited.
-    pub(crate) async fn run(self, held: impl Held, signals: &mut Signals) -> Result<ExitStatus, Failure> {
+    pub(crate) async fn run(&mut self, held: impl Held, signals: &mut Signals) -> Result<ExitStatus, Failure> {
         let status = runner::Runner::start(self, held.valid_until()).await?.wait(held, signals).await?;
         if is_stopped(status) {
             signals.wait_for_own_copy().await;
         }
         Ok(status)
     }
+}
+
+/// Waits up to `ttl` for the store after a command [was cut short](Job::was_cut_short), because kvdb must free the lock or job before it
+/// exits. Does nothing if kvdb has been asked to end.
+///
+/// # Errors
+/// Fails only if a signal ends the wait.
+pub(crate) async fn wait_for_store(
+    kv: &Handle,
+    what: &str,
+    ttl: Duration,
+    signals: &mut Signals,
+) -> Result<(), Failure> {
+    let read = async || outage::require_reply(kv.get("ready").await);
+    let wait = async {
+        if read().await.is_err() {
+            note(&format!("the command was ended; waiting for the store, to free the {what}"));
+            // After that time, the TTL frees it.
+            let _ = outage::outlast(ttl, read).await;
+        }
+        Ok(())
+    };
+    if signals.received { Ok(()) } else { signals.interrupt(wait).await }
 }
 
 /// Returns whether `status` shows that the command was terminated by INT, TERM, HUP or QUIT.

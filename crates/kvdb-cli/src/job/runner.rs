@@ -46,8 +46,8 @@ enum Rest {
     Kill(Instant),
 }
 
-pub(super) struct Runner<'a> {
-    job: Job<'a>,
+pub(super) struct Runner<'a, 'job> {
+    job: &'a mut Job<'job>,
     child: Child,
     /// `None` once the command has ended.
     pid: Option<Pid>,
@@ -71,8 +71,8 @@ pub(super) struct Runner<'a> {
     has_overrun: bool,
 }
 
-impl<'a> Runner<'a> {
-    pub(super) async fn start(mut job: Job<'a>, valid_until: Option<Instant>) -> Result<Self, Failure> {
+impl<'a, 'job> Runner<'a, 'job> {
+    pub(super) async fn start(job: &'a mut Job<'job>, valid_until: Option<Instant>) -> Result<Self, Failure> {
         let Some(program) = job.command.first() else {
             return Err(Failure::Usage("a command is missing behind `--`".to_owned()));
         };
@@ -80,10 +80,10 @@ impl<'a> Runner<'a> {
         // Send the deadlines before spawning the command, because kvdb could be stopped at any point after that.
         let deadlines = valid_until.map(|end| job.grace.deadlines(end));
         supervisor.order(None, deadlines).await;
-        let child = match spawn(&job, &supervisor, &[]) {
+        let child = match spawn(job, &supervisor, &[]) {
             // A script without `#!`. Run it with `sh`, as shells and `flock` do.
             Err(error) if Errno::from_io_error(&error) == Some(Errno::NOEXEC) => {
-                spawn(&job, &supervisor, &["/bin/sh", "-c", r#"exec "$0" "$@""#].map(OsString::from))
+                spawn(job, &supervisor, &["/bin/sh", "-c", r#"exec "$0" "$@""#].map(OsString::from))
             }
             child => child,
         };
@@ -330,6 +330,8 @@ impl<'a> Runner<'a> {
             (false, true) => "the command was ended before another process can hold it",
             (false, false) => "the command was killed",
         };
+        self.job.was_cut_short =
+            (self.is_lost || self.has_got_term()) && !self.has_overrun && self.job.grace.is_short();
         match self.failure.take() {
             Some(Failure::Store(lost)) => Err(Failure::with_hint(&lost, effect)),
             Some(failure) => Err(failure),

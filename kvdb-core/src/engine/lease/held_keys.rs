@@ -217,7 +217,7 @@ impl HeldKeys {
             self.check(checked, self.epoch()).await.map(|()| sent)
         };
         // Boxed, because it is large and seldom needed.
-        Box::pin(Deadline::new(timeout).read(|| attempt())).await
+        Box::pin(Deadline::new(timeout).read(attempt)).await
     }
 
     async fn check(&self, checked: &Checked, epoch: u64) -> Result<()> {

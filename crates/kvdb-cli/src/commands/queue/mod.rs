@@ -309,13 +309,18 @@ impl Work {
         for _ in 0..self.count.unwrap_or(u64::MAX) {
             let Some(job) = self.next(&queue, is_patient, &mut signals).await? else { break };
             let (id, attempt) = (job.id.clone(), job.attempt);
-            let failure = self.work_on(job, store, grace, &mut signals).await?;
+            let mut is_abandoning = false;
+            let failure = self.work_on(job, store, grace, &mut is_abandoning, &mut signals).await?;
             match &failure {
                 _ if out.is_json() => {
                     out.line(&json!({ "id": id, "attempt": attempt, "error": failure }).to_string())?
                 }
                 Some(failure) => note(&format!("try {attempt} of the job {}: {failure}", key::shown(&id))),
                 None => {}
+            }
+            // A signal ends the worker normally.
+            if is_abandoning && is_patient {
+                let _ = job::wait_for_store(kv, "job", ttl, &mut signals).await;
             }
             if signals.received {
                 break;
@@ -357,22 +362,24 @@ impl Work {
         signal.filter(|signal| !signals::asks_to_end(*signal)).map_or(Ok(None), |signal| Err(signals::ended_by(signal)))
     }
 
-    /// Runs the command for `job`. Returns why the job is unfinished, or an error if any other job would fail too.
+    /// Runs the command for `job`. Returns why the job is unfinished, or an error if any other job would fail too. Sets
+    /// `is_abandoning` if the job is being freed in the background.
     async fn work_on(
         &self,
         job: Job,
         store: &Variables,
         grace: Grace,
+        is_abandoning: &mut bool,
         signals: &mut Signals,
     ) -> Result<Option<String>, Failure> {
         let mut variables = child::under_lock(store, &job.fence());
         variables
             .extend([("KVDB_JOB_ID", key::shown(&job.id).into_owned()), ("KVDB_JOB_ATTEMPT", job.attempt.to_string())]);
+        let mut command = job::Job::new(&self.command, &variables, self.job, grace);
         let ran = async {
             let action =
                 "cannot write the job to a temporary file (set TMPDIR to a writable directory with free space)";
             let input = input_file(&job.value).map_err(|error| Failure::Io(action.to_owned(), error))?;
-            let mut command = job::Job::new(&self.command, &variables, self.job, grace);
             (command.input, command.finishes, signals.passed_on) = (Some(input), self.finish_job, false);
             command.run(&job, signals).await
         };
@@ -392,7 +399,10 @@ impl Work {
                 }
             }
             Err(Failure::Store(lost)) => {
-                kvdb::internal::abandon(job);
+                if command.was_cut_short {
+                    kvdb::internal::abandon(job);
+                    *is_abandoning = true;
+                }
                 Some(lost.to_string())
             }
             Err(failure) if !signals.received => {
