@@ -4,6 +4,7 @@ use std::num::NonZeroU32;
 use std::time::{Duration, Instant, SystemTime};
 
 use clap::Args;
+use futures_util::FutureExt as _;
 use kvdb::prelude::*;
 use kvdb::recipes::Election;
 use kvdb::{LockLayout, LockMode, Operation};
@@ -185,8 +186,9 @@ impl Lock {
             (Some(last_run), Ok(status)) if status.success() && !expired => last_run.record(&lock, began).await,
             _ => Ok(()),
         };
-        if command.was_cut_short && context.timeout.is_none() {
-            job::wait_for_store(kv, "lock", self.ttl.unwrap_or_else(|| kv.lock_ttl()), signals).await?;
+        if command.was_cut_short && !command.was_asked_to_end && context.timeout.is_none() {
+            let ttl = self.ttl.unwrap_or_else(|| kv.lock_ttl());
+            signals.interrupt(job::wait_for_store(kv, "lock", ttl).map(Ok)).await?;
         }
         let released = lock.release().await;
         let status = ended?;

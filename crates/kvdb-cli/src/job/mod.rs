@@ -66,6 +66,8 @@ pub(crate) struct Job<'a> {
     /// Whether a loss has ended all of the command's processes while its grace was still short. The store can then keep the lock or
     /// job for most of its TTL.
     pub(crate) was_cut_short: bool,
+    /// Whether kvdb was asked to end while the command ran.
+    pub(crate) was_asked_to_end: bool,
 }
 
 impl<'a> Job<'a> {
@@ -85,6 +87,7 @@ impl<'a> Job<'a> {
             holds: true,
             raw_variable: None,
             was_cut_short: false,
+            was_asked_to_end: false,
         }
     }
 
@@ -102,26 +105,14 @@ impl<'a> Job<'a> {
 }
 
 /// Waits up to `ttl` for the store after a command [was cut short](Job::was_cut_short), because kvdb must free the lock or job before it
-/// exits. Does nothing if kvdb has been asked to end.
-///
-/// # Errors
-/// Fails only if a signal ends the wait.
-pub(crate) async fn wait_for_store(
-    kv: &Handle,
-    what: &str,
-    ttl: Duration,
-    signals: &mut Signals,
-) -> Result<(), Failure> {
+/// exits.
+pub(crate) async fn wait_for_store(kv: &Handle, what: &str, ttl: Duration) {
     let read = async || outage::require_reply(kv.get("ready").await);
-    let wait = async {
-        if read().await.is_err() {
-            note(&format!("the command was ended; waiting for the store, to free the {what}"));
-            // After that time, the TTL frees it.
-            let _ = outage::outlast(ttl, read).await;
-        }
-        Ok(())
-    };
-    if signals.received { Ok(()) } else { signals.interrupt(wait).await }
+    if read().await.is_err() {
+        note(&format!("the command was ended; waiting for the store, to free the {what}"));
+        // After that time, the TTL frees it.
+        let _ = outage::outlast(ttl, read).await;
+    }
 }
 
 /// Returns whether `status` shows that the command was terminated by INT, TERM, HUP or QUIT.

@@ -332,6 +332,7 @@ impl<'a, 'job> Runner<'a, 'job> {
         };
         self.job.was_cut_short =
             (self.is_lost || self.has_got_term()) && !self.has_overrun && self.job.grace.is_short();
+        self.job.was_asked_to_end = self.requests > 0;
         match self.failure.take() {
             Some(Failure::Store(lost)) => Err(Failure::with_hint(&lost, effect)),
             Some(failure) => Err(failure),

@@ -12,6 +12,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use futures_util::FutureExt as _;
 use kvdb::prelude::*;
 use kvdb::recipes::{self, DeadJob, Job, QueueStats};
 use serde_json::json;
@@ -318,9 +319,8 @@ impl Work {
                 Some(failure) => note(&format!("try {attempt} of the job {}: {failure}", key::shown(&id))),
                 None => {}
             }
-            // A signal ends the worker normally.
-            if is_abandoning && is_patient {
-                let _ = job::wait_for_store(kv, "job", ttl, &mut signals).await;
+            if is_abandoning && is_patient && !signals.received {
+                signals.end(job::wait_for_store(kv, "job", ttl).map(Ok)).await?;
             }
             if signals.received {
                 break;
