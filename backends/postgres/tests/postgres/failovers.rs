@@ -114,7 +114,8 @@ async fn the_delay_stops_only_claims_and_is_no_longer_for_a_lock_that_once_had_a
     })
     .await;
 
-    // A crash doesn't end the delay.
+    // A crash doesn't end the delay. Its restart above did not wait for the disk.
+    pair.on(1, "CHECKPOINT").unwrap();
     pair.servers.member(1).unwrap().restart().unwrap();
     let kv = pair.patient().await;
     assert!(delay_of(&kv, "seen/2").await.is_some());

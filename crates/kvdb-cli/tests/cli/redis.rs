@@ -65,7 +65,10 @@ fn a_command_that_waits_for_no_holder_still_waits_out_the_recovery_delay() {
     let store = |database| format!("redis://{}/{database}?recovery_delay=8s", address(&server));
     kvdb.ok(&["put", "a", "1"]);
     std::thread::scope(|scope| {
-        scope.spawn(|| kvdb.ok(&["mirror", "redb:kvdb.redb", &store(1), "--once", "--wait", "0s"]));
+        scope.spawn(|| {
+            let ran = kvdb.run(&["mirror", "redb:kvdb.redb", &store(1), "--once", "--wait", "0s"]);
+            assert!(ran.code == 0 && ran.out.contains("wrote 1"), "{ran:?}");
+        });
         let report =
             ["--store", &store(0), "lock", "report", "--wait", "0s", "--conflict-exit-code", "0", "--", "echo", "ran"];
         let ran = kvdb.run(&report);

@@ -28,7 +28,7 @@ fn the_conflict_exit_code_is_not_that_of_a_recovery_delay_or_of_a_silent_store()
         let store = format!("redis://127.0.0.1:{}?recovery_delay=10m", proxy.port());
         let lock =
             |options| scene.run(&format!("./kvdb --store '{store}' lock x --conflict-exit-code 75 {options} -- true"));
-        assert_eq!(lock("--wait 0s").0, End::Code(5));
+        assert_eq!(lock("--wait 0s --timeout 1m").0, End::Code(5));
         proxy.stall();
         let (end, shown) = lock("--wait 1s --timeout 300ms");
         assert!(matches!(end, End::Code(1 | 5)), "{end:?} {shown}");
