@@ -125,7 +125,9 @@ async fn upkeep_and_vacuum_do_not_hold_up_a_replica() {
     let (servers, config) = (Postgres::start(PostgresSetup::default().nodes(2)).unwrap(), owner());
     let run = |text: &str| sql(&servers, &config, text);
     let replayed = async || {
-        let reached = format!("SELECT pg_last_wal_replay_lsn() >= '{}'", run("SELECT pg_current_wal_lsn()"));
+        // The flush includes the commits that don't wait for the disk.
+        let flushed = run("SELECT pg_current_wal_lsn() FROM pg_switch_wal()");
+        let reached = format!("SELECT pg_last_wal_replay_lsn() >= '{flushed}'");
         until("the replica follows", async || servers.psql(1, "postgres", &reached).unwrap() == "t").await;
     };
     create_released(&servers, &config);
