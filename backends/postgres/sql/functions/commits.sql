@@ -75,7 +75,7 @@ BEGIN
         END IF;
         INSERT INTO flushed VALUES (last) ON CONFLICT DO NOTHING;
     END IF;
-    RETURN kvdb_life();
+    RETURN (SELECT * FROM kvdb_life());
 END $$;
 
 -- Starts to watch: from now on, writers notify. They find out by a lock that this session shares with all that watch. It is named

@@ -6,17 +6,18 @@
 -- * The row of lease -N has the deadline that lease N had before the clock went back. It counts again once the clock has
 --   returned, which is one TTL before that deadline.
 
--- Returns a number that changes if a crash or a failover may have undone writes that were not published. It is NULL until
+-- Returns a number that changes if a crash or a failover may have undone writes that were not published. There is no row until
 -- `restart_leases` has run after such an event.
-CREATE OR REPLACE FUNCTION kvdb_life() RETURNS bigint LANGUAGE plpgsql AS $$
-BEGIN
-    RETURN (SELECT ttl FROM deadlines WHERE lease = 0);
-END $$;
+--
+-- The planner inlines a stable SQL function that returns a set. As a real call, it would slow each put by a twentieth.
+CREATE OR REPLACE FUNCTION kvdb_life() RETURNS SETOF bigint LANGUAGE sql STABLE AS $$
+    SELECT ttl FROM deadlines WHERE lease = 0
+$$;
 
 -- Starts all leases again if their deadlines were lost. Returns whether they were.
 CREATE OR REPLACE FUNCTION restart_leases() RETURNS bool LANGUAGE plpgsql AS $$
 BEGIN
-    IF kvdb_life() IS NOT NULL THEN
+    IF EXISTS (SELECT FROM kvdb_life()) THEN
         RETURN false;
     END IF;
     PERFORM begin_write();

@@ -95,7 +95,7 @@ BEGIN
     is_other_copy := (recorded.name <> present.name OR NOT recorded.is_original) IS TRUE;
     -- Without the timeline, a promotion looks like a restart. If the start time is hidden too, it still empties `deadlines`.
     IF NOT present.has_timeline AND recorded.is_original THEN
-        is_other_copy := is_other_copy OR recorded.started IS DISTINCT FROM started OR kvdb_life() IS NULL;
+        is_other_copy := is_other_copy OR recorded.started IS DISTINCT FROM started OR NOT EXISTS (SELECT FROM kvdb_life());
     END IF;
     IF NOT is_other_copy AND recorded.is_original AND recorded.started IS NOT DISTINCT FROM started THEN
         PERFORM set_config('kvdb.timeline', kvdb_identity(), false);

@@ -142,6 +142,7 @@ DECLARE
     has_deleted_range bool;
     -- How many rows the new revision has so far.
     changes int := 0;
+    life bigint;
     -- The result of `kvdb_since_loss`, once a leased key has been created.
     since_loss bigint;
 
@@ -307,7 +308,8 @@ BEGIN
         RETURN NEXT (0, holds[1]::int, last, NULL, NULL, NULL, is_unwatched(), NULL, NULL, NULL)::answer;
         RETURN;
     END IF;
-    RETURN NEXT (0, holds[1]::int, next, NULL, NULL, NULL, is_unwatched(), publish_now(next), NULL, kvdb_life())::answer;
+    SELECT * INTO life FROM kvdb_life();
+    RETURN NEXT (0, holds[1]::int, next, NULL, NULL, NULL, is_unwatched(), publish_now(next), NULL, life)::answer;
 END $$;
 
 -- Writes one key, with at most one condition on it. Most writes are that, and `write` takes a fifth longer for them. The rows
@@ -366,5 +368,5 @@ BEGIN
             1, 1, NULL, NULL, was.value, was.revision, was.created, was.version, was.lease, was.ttl
         )::answer;
     END IF;
-    RETURN NEXT (0, 1, next, NULL, NULL, NULL, is_unwatched(), publish_now(next), NULL, kvdb_life())::answer;
+    RETURN NEXT (0, 1, next, NULL, NULL, NULL, is_unwatched(), publish_now(next), NULL, (SELECT * FROM kvdb_life()))::answer;
 END $$;
