@@ -57,7 +57,7 @@ pub(crate) struct Request {
     timeout: Duration,
     until: Instant,
     wait: Duration,
-    /// What is left of [`LockSettings::recovery_wait`](super::LockSettings::recovery_wait).
+    /// How much longer this call may wait for a recovery delay without using up its `wait`.
     recovery_wait: Duration,
     mode: LockMode,
     purpose: LockPurpose,
