@@ -5,8 +5,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_core::stream::BoxStream;
-use kvdb_core::backend::details;
-use kvdb_core::backend::{Gate, check_batch};
+use kvdb_core::backend::{Extras, Gate, KeyFlags, LockDelay, PortworxLocks, check_batch, details};
 use kvdb_core::registry::{BackendFactory, Registration};
 use kvdb_core::{
     AdminReply, AdminRequest, Backend, Batch, Capabilities, Feed, Fetched, Guard, Key, KeyRange, LeaseId, LeaseInfo,
@@ -178,16 +177,6 @@ impl Backend for ConsulBackend {
         self.commit_with_flags(batch, &BTreeMap::new()).await
     }
 
-    async fn commit_with_flags(&self, batch: &Batch, flags: &BTreeMap<Key, u64>) -> Result<Outcome> {
-        let shared = self.open_shared()?;
-        check_batch(batch, &self.limits())?;
-        let outcome = shared.commit(batch, flags).await?;
-        if let Outcome::Committed { revision, .. } = &outcome {
-            shared.returned.note(revision.get());
-        }
-        Ok(outcome)
-    }
-
     /// Reads at most `max_txn_ops` keys at one revision.
     async fn get_together(&self, keys: &[Key]) -> Result<Option<Vec<Fetched>>> {
         self.open_shared()?.get_together(keys).await
@@ -199,18 +188,6 @@ impl Backend for ConsulBackend {
 
     async fn grant(&self, ttl: Duration) -> Result<(LeaseId, Duration)> {
         self.open_shared()?.grant(ttl, Duration::ZERO).await
-    }
-
-    fn lock_delay(&self) -> Option<Duration> {
-        Some(self.0.lock_delay)
-    }
-
-    async fn grant_with_delay(&self, ttl: Duration) -> Result<(LeaseId, Duration)> {
-        self.open_shared()?.grant(ttl, ttl.min(self.0.lock_delay)).await
-    }
-
-    async fn is_delayed(&self, key: &Key) -> Result<bool> {
-        lock_delay::is_delayed(&self.open_shared()?.client, key).await
     }
 
     async fn keep_alive(&self, lease: &LeaseId) -> Result<Duration> {
@@ -232,21 +209,8 @@ impl Backend for ConsulBackend {
         admin::admin(&self.open_shared()?.client, request).await
     }
 
-    /// portworx/kvdb collapses repeated slashes, drops the leading one, and stores the holder's id as plain text. As in
-    /// that library, the lock key can collide with a data key of the same name.
-    fn portworx_lock(&self, domain: &str, name: &str, id: &str) -> Result<(Key, Bytes)> {
-        let segments = domain.split('/').chain(name.split('/')).filter(|segment| !segment.is_empty());
-        Ok((Key::from(segments.collect::<Vec<_>>().join("/")), Bytes::copy_from_slice(id.as_bytes())))
-    }
-
-    /// When a portworx/kvdb session ends, Consul releases its lock key but does not delete it.
-    async fn delete_abandoned_lock(&self, key: &Key) -> Result<bool> {
-        let shared = self.open_shared()?;
-        let (item, _) = shared.item(key, "consistent").await?;
-        let Some(entry) = item.filter(Item::is_abandoned_lock).map(Item::entry) else { return Ok(false) };
-        let guards = vec![Guard::Unchanged(key.clone(), entry.modified)];
-        let batch = Batch { guards, ops: vec![Op::Delete { key: key.clone(), previous: false }] };
-        Ok(matches!(shared.commit(&batch, &BTreeMap::new()).await?, Outcome::Committed { .. }))
+    fn extras(&self) -> Extras<'_> {
+        Extras { key_flags: Some(self), lock_delay: Some(self), portworx_locks: Some(self), ..Extras::default() }
     }
 
     fn details(&self) -> Vec<(&'static str, String)> {
@@ -261,5 +225,53 @@ impl Backend for ConsulBackend {
         self.0.gate.close();
         self.0.client.stop_checks();
         Ok(())
+    }
+}
+
+#[async_trait]
+impl KeyFlags for ConsulBackend {
+    async fn commit_with_flags(&self, batch: &Batch, flags: &BTreeMap<Key, u64>) -> Result<Outcome> {
+        let shared = self.open_shared()?;
+        check_batch(batch, &self.limits())?;
+        let outcome = shared.commit(batch, flags).await?;
+        if let Outcome::Committed { revision, .. } = &outcome {
+            shared.returned.note(revision.get());
+        }
+        Ok(outcome)
+    }
+}
+
+#[async_trait]
+impl LockDelay for ConsulBackend {
+    fn longest_delay(&self) -> Duration {
+        self.0.lock_delay
+    }
+
+    async fn grant_with_delay(&self, ttl: Duration) -> Result<(LeaseId, Duration)> {
+        self.open_shared()?.grant(ttl, ttl.min(self.0.lock_delay)).await
+    }
+
+    async fn is_delayed(&self, key: &Key) -> Result<bool> {
+        lock_delay::is_delayed(&self.open_shared()?.client, key).await
+    }
+}
+
+#[async_trait]
+impl PortworxLocks for ConsulBackend {
+    /// portworx/kvdb collapses repeated slashes, drops the leading one, and stores the holder's id as plain text. As in
+    /// that library, the lock key can collide with a data key of the same name.
+    fn portworx_lock(&self, domain: &str, name: &str, id: &str) -> (Key, Bytes) {
+        let segments = domain.split('/').chain(name.split('/')).filter(|segment| !segment.is_empty());
+        (Key::from(segments.collect::<Vec<_>>().join("/")), Bytes::copy_from_slice(id.as_bytes()))
+    }
+
+    /// When a portworx/kvdb session ends, Consul releases its lock key but does not delete it.
+    async fn delete_abandoned_lock(&self, key: &Key) -> Result<bool> {
+        let shared = self.open_shared()?;
+        let (item, _) = shared.item(key, "consistent").await?;
+        let Some(entry) = item.filter(Item::is_abandoned_lock).map(Item::entry) else { return Ok(false) };
+        let guards = vec![Guard::Unchanged(key.clone(), entry.modified)];
+        let batch = Batch { guards, ops: vec![Op::Delete { key: key.clone(), previous: false }] };
+        Ok(matches!(shared.commit(&batch, &BTreeMap::new()).await?, Outcome::Committed { .. }))
     }
 }

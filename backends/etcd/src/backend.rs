@@ -4,8 +4,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_core::stream::BoxStream;
-use kvdb_core::backend::details;
-use kvdb_core::backend::{check_batch, check_txn};
+use kvdb_core::backend::{Extras, Facts, PortworxLocks, check_batch, check_txn, details};
 use kvdb_core::registry::{BackendFactory, Registration};
 use kvdb_core::{
     AdminReply, AdminRequest, Backend, Batch, Capabilities, ErrorKind, Feed, Fetched, Key, KeyRange, LeaseId,
@@ -122,12 +121,12 @@ impl Backend for EtcdBackend {
     }
 
     /// etcd serves the watches that begin in the past only every 100 ms.
-    fn replays_late(&self) -> bool {
-        true
+    fn facts(&self) -> Facts {
+        Facts { replays_late: true, writes_at_once: Some(2_048), ..Facts::default() }
     }
 
-    fn writes_at_once(&self) -> Option<usize> {
-        Some(2_048)
+    fn extras(&self) -> Extras<'_> {
+        Extras { portworx_locks: Some(self), ..Extras::default() }
     }
 
     async fn get(&self, key: &Key, read: &Read) -> Result<Fetched> {
@@ -193,13 +192,6 @@ impl Backend for EtcdBackend {
         admin::admin(&*self.cluster.client()?, request).await
     }
 
-    /// portworx/kvdb prefixes the name with the domain twice, and stores the holder's id as JSON.
-    fn portworx_lock(&self, domain: &str, name: &str, id: &str) -> Result<(Key, Bytes)> {
-        let domain = if domain.is_empty() { String::new() } else { format!("{domain}/") };
-        let value = serde_json::json!({ "LockerID": id }).to_string();
-        Ok((Key::from(format!("{domain}{domain}{name}")), value.into()))
-    }
-
     fn details(&self) -> Vec<(&'static str, String)> {
         let endpoints = self.cluster.client().map(|client| client.endpoints().join(","));
         endpoints.map(|endpoints| vec![(details::ENDPOINTS, endpoints)]).unwrap_or_default()
@@ -209,5 +201,14 @@ impl Backend for EtcdBackend {
     async fn close(&self) -> Result<()> {
         self.cluster.close();
         Ok(())
+    }
+}
+
+impl PortworxLocks for EtcdBackend {
+    /// portworx/kvdb prefixes the name with the domain twice, and stores the holder's id as JSON.
+    fn portworx_lock(&self, domain: &str, name: &str, id: &str) -> (Key, Bytes) {
+        let domain = if domain.is_empty() { String::new() } else { format!("{domain}/") };
+        let value = serde_json::json!({ "LockerID": id }).to_string();
+        (Key::from(format!("{domain}{domain}{name}")), value.into())
     }
 }

@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_core::stream::BoxStream;
-use kvdb_core::backend::details;
-use kvdb_core::backend::{Gate, Recovery, check_batch, check_txn};
+use kvdb_core::backend::{Extras, Facts, Gate, LostWrites, Recovery, check_batch, check_txn, details};
 use kvdb_core::registry::{BackendFactory, Registration};
 use kvdb_core::{
     Backend, Batch, Capabilities, Feed, Fetched, Key, KeyRange, LeaseId, LeaseInfo, Limits, NativeReply, NativeTxn,
@@ -222,22 +221,15 @@ impl Backend for PostgresBackend {
         if before > newest { Err(future_revision(newest)) } else { Ok(()) }
     }
 
-    /// Enough to keep the groups of the writer full.
-    fn writes_at_once(&self) -> Option<usize> {
-        Some(512)
+    fn facts(&self) -> Facts {
+        let epoch = self.client.store.epochs.current();
+        let recovery = Recovery::durable_after(recovery::LONGEST_LAG, self.client.config.recovery_delay, epoch);
+        // That many writes keep the groups of the writer full.
+        Facts { recovery: Some(recovery), writes_at_once: Some(512), ..Facts::default() }
     }
 
-    fn recovery(&self) -> Option<Recovery> {
-        let client = &self.client;
-        Some(Recovery::durable_after(
-            recovery::LONGEST_LAG,
-            client.config.recovery_delay,
-            client.store.epochs.current(),
-        ))
-    }
-
-    async fn has_lost(&self, revision: Revision) -> Result<bool> {
-        recovery::has_lost(self.client()?, revision).await
+    fn extras(&self) -> Extras<'_> {
+        Extras { lost_writes: Some(self), ..Extras::default() }
     }
 
     fn details(&self) -> Vec<(&'static str, String)> {
@@ -258,5 +250,12 @@ impl Backend for PostgresBackend {
     async fn close(&self) -> Result<()> {
         self.disconnect();
         Ok(())
+    }
+}
+
+#[async_trait]
+impl LostWrites for PostgresBackend {
+    async fn has_lost(&self, revision: Revision) -> Result<bool> {
+        recovery::has_lost(self.client()?, revision).await
     }
 }

@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::stream::BoxStream;
-use kvdb_core::backend::details;
-use kvdb_core::backend::{Recovery, check_batch, check_txn};
+use kvdb_core::backend::{Facts, check_batch, check_txn, details};
 use kvdb_core::registry::{BackendFactory, Registration};
 use kvdb_core::{
     Backend, Batch, Capabilities, Error, Feed, Fetched, Key, KeyRange, LeaseId, LeaseInfo, Limits, NativeOp,
@@ -134,8 +133,8 @@ impl Backend for RedisBackend {
         limits()
     }
 
-    fn writes_at_once(&self) -> Option<usize> {
-        Some(4_096)
+    fn facts(&self) -> Facts {
+        Facts { recovery: self.client.recovery(), writes_at_once: Some(4_096), ..Facts::default() }
     }
 
     async fn get(&self, key: &Key, read: &Read) -> Result<Fetched> {
@@ -184,10 +183,6 @@ impl Backend for RedisBackend {
 
     async fn lease_info(&self, lease: &LeaseId) -> Result<LeaseInfo> {
         lease::info(&self.client, lease).await
-    }
-
-    fn recovery(&self) -> Option<Recovery> {
-        self.client.recovery()
     }
 
     fn details(&self) -> Vec<(&'static str, String)> {

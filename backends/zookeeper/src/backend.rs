@@ -6,8 +6,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures_core::stream::BoxStream;
 use futures_util::future::join3;
-use kvdb_core::backend::details;
-use kvdb_core::backend::{Gate, LockQueues, check_batch};
+use kvdb_core::backend::{Domains, Extras, Facts, Gate, LeaseLag, PortworxLocks, check_batch, details};
 use kvdb_core::registry::{BackendFactory, Registration};
 use kvdb_core::{
     AdminReply, AdminRequest, Backend, Batch, Capabilities, Error, ErrorKind, Feed, Fetched, Key, KeyRange, LeaseId,
@@ -270,32 +269,19 @@ impl Backend for ZooKeeperBackend {
         self.open_shared()?.revoke(lease).await
     }
 
-    fn lock_queues(&self) -> Option<&dyn LockQueues> {
-        Some(self)
+    /// A session runs fewer writes concurrently, but a handle with leases has several sessions.
+    fn facts(&self) -> Facts {
+        Facts { writes_at_once: Some(256), ..Facts::default() }
     }
 
-    /// A session runs fewer at once, but a handle with leases has several.
-    fn writes_at_once(&self) -> Option<usize> {
-        Some(256)
-    }
-
-    fn lease_lag(&self, ttl: Duration) -> Duration {
-        self.shared.lease_lag(ttl)
-    }
-
-    fn note_domain(&self, domain: &str) {
-        if let Ok(znode) = self.shared.layout().directory(format!("{domain}/").as_bytes()) {
-            self.shared.domains.lock().insert(znode);
+    fn extras(&self) -> Extras<'_> {
+        Extras {
+            domains: Some(self),
+            lease_lag: Some(self),
+            lock_queues: Some(self),
+            portworx_locks: Some(self),
+            ..Extras::default()
         }
-    }
-
-    fn portworx_lock(&self, domain: &str, name: &str, id: &str) -> Result<(Key, Bytes)> {
-        Ok(portworx::lock(domain, name, id))
-    }
-
-    /// The servers delete the Go library's lock with its session, so a znode without one is not a lock.
-    async fn delete_abandoned_lock(&self, key: &Key) -> Result<bool> {
-        Err(portworx::occupied(key))
     }
 
     /// Lists members, and reads and replaces the endpoints. Everything else is `Unsupported`.
@@ -322,5 +308,31 @@ impl Backend for ZooKeeperBackend {
         let _ = timeout(self.shared.sessions.settings.dial_timeout, self.shared.leases.deleted()).await;
         self.shut();
         Ok(())
+    }
+}
+
+impl LeaseLag for ZooKeeperBackend {
+    fn lease_lag(&self, ttl: Duration) -> Duration {
+        self.shared.lease_lag(ttl)
+    }
+}
+
+impl Domains for ZooKeeperBackend {
+    fn note_domain(&self, domain: &str) {
+        if let Ok(znode) = self.shared.layout().directory(format!("{domain}/").as_bytes()) {
+            self.shared.domains.lock().insert(znode);
+        }
+    }
+}
+
+#[async_trait]
+impl PortworxLocks for ZooKeeperBackend {
+    fn portworx_lock(&self, domain: &str, name: &str, id: &str) -> (Key, Bytes) {
+        portworx::lock(domain, name, id)
+    }
+
+    /// The servers delete the Go library's lock with its session, so a znode without one is not a lock.
+    async fn delete_abandoned_lock(&self, key: &Key) -> Result<bool> {
+        Err(portworx::occupied(key))
     }
 }

@@ -8,8 +8,9 @@ use std::time::Duration;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use kvdb_core::backend::{
     AdminReply, AdminRequest, Backend, Batch, BoxStream, Bytes, Capabilities, Change, Changes, Entry, Error, ErrorKind,
-    Feed, Fetched, Gate, Key, KeyRange, LeaseId, LeaseInfo, Limits, NativeOp, NativeReply, NativeResult, NativeTxn, Op,
-    OpResult, Outcome, Page, Read, Recovery, Result, Revision, Scan, WatchSpec, async_trait, check_batch, check_txn,
+    Extras, Facts, Feed, Fetched, Gate, Key, KeyRange, LeaseId, LeaseInfo, Limits, LockDelay, NativeOp, NativeReply,
+    NativeResult, NativeTxn, Op, OpResult, Outcome, Page, PortworxLocks, Read, Recovery, Result, Revision, Scan,
+    WatchSpec, async_trait, check_batch, check_txn,
 };
 
 use crate::Profile;
@@ -254,41 +255,52 @@ impl Backend for Connection {
         Err(if self.capabilities().contains(needs) { not_simulated(needs) } else { Error::unsupported(needs) })
     }
 
-    /// Returns the real store's key. No Go program reads the value here, so it is the plain id in every profile.
-    fn portworx_lock(&self, domain: &str, name: &str, id: &str) -> Result<(Key, Bytes)> {
-        let domain = if domain.is_empty() { String::new() } else { format!("{domain}/") };
-        let key = match self.profile {
-            Profile::Etcd => format!("{domain}{domain}{name}"),
-            Profile::Consul => {
-                Vec::from_iter(domain.split('/').chain(name.split('/')).filter(|part| !part.is_empty())).join("/")
-            }
-            _ => return Err(Error::unsupported(Capabilities::PORTWORX_LOCKS)),
-        };
-        Ok((Key::from(key), Bytes::copy_from_slice(id.as_bytes())))
-    }
-
-    fn lock_delay(&self) -> Option<Duration> {
-        self.profile.lock_delay()
-    }
-
-    fn recovery(&self) -> Option<Recovery> {
+    fn facts(&self) -> Facts {
         let epoch = self.epoch.load(Ordering::Relaxed);
-        match self.profile {
+        let recovery = match self.profile {
             Profile::Postgres => Some(Recovery::durable_after(Losses::LONGEST_LAG, self.recovery_delay, epoch)),
             _ => Recovery::new(self.recovery_delay, epoch),
+        };
+        Facts { recovery, ..Facts::default() }
+    }
+
+    fn extras(&self) -> Extras<'_> {
+        Extras {
+            lock_delay: self.profile.lock_delay().map(|_| self as _),
+            portworx_locks: matches!(self.profile, Profile::Etcd | Profile::Consul).then_some(self),
+            ..Extras::default()
         }
-    }
-
-    async fn grant_with_delay(&self, ttl: Duration) -> Result<(LeaseId, Duration)> {
-        self.grant_for(ttl, self.lock_delay().unwrap_or_default().min(ttl))
-    }
-
-    async fn is_delayed(&self, key: &Key) -> Result<bool> {
-        Ok(self.open()?.is_delayed(key))
     }
 
     async fn close(&self) -> Result<()> {
         self.gate.close();
         Ok(())
+    }
+}
+
+#[async_trait]
+impl LockDelay for Connection {
+    fn longest_delay(&self) -> Duration {
+        self.profile.lock_delay().unwrap_or_default()
+    }
+
+    async fn grant_with_delay(&self, ttl: Duration) -> Result<(LeaseId, Duration)> {
+        self.grant_for(ttl, self.longest_delay().min(ttl))
+    }
+
+    async fn is_delayed(&self, key: &Key) -> Result<bool> {
+        Ok(self.open()?.is_delayed(key))
+    }
+}
+
+impl PortworxLocks for Connection {
+    /// Returns the real store's key. No Go program reads the value here, so it is the plain id in every profile.
+    fn portworx_lock(&self, domain: &str, name: &str, id: &str) -> (Key, Bytes) {
+        let domain = if domain.is_empty() { String::new() } else { format!("{domain}/") };
+        let key = match self.profile {
+            Profile::Etcd => format!("{domain}{domain}{name}"),
+            _ => Vec::from_iter(domain.split('/').chain(name.split('/')).filter(|part| !part.is_empty())).join("/"),
+        };
+        (Key::from(key), Bytes::copy_from_slice(id.as_bytes()))
     }
 }

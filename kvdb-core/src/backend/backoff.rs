@@ -7,7 +7,7 @@ use tokio::runtime;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::{Error, ErrorKind};
+use crate::{Error, ErrorKind, Result};
 
 /// The engine's default backoff grows from `FIRST` to `LONGEST`.
 const FIRST: Duration = Duration::from_millis(5);
@@ -82,6 +82,23 @@ impl Backoff {
     /// Sleeps for the next delay.
     pub async fn pause(&mut self) {
         sleep(self.next_delay()).await;
+    }
+
+    /// Repeats `attempt` with the engine's default backoff until it succeeds, or `may_retry` rejects its error.
+    ///
+    /// # Errors
+    /// Returns the error that `may_retry` has rejected.
+    pub async fn retry<T, F: Future<Output = Result<T>>>(
+        mut attempt: impl FnMut() -> F,
+        mut may_retry: impl FnMut(&Error) -> bool,
+    ) -> Result<T> {
+        let mut backoff = Self::new();
+        loop {
+            match attempt().await {
+                Err(error) if may_retry(&error) => backoff.pause().await,
+                result => return result,
+            }
+        }
     }
 
     /// Sleeps for the next delay, but returns as soon as `closed` becomes `true`. See

@@ -1,13 +1,12 @@
 //! Support for backends that wrap another backend.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
 use super::{
-    AdminReply, AdminRequest, AtOnce, Backend, Batch, BoxStream, Bytes, Capabilities, Feed, Fetched, Key, KeyRange,
-    LeaseId, LeaseInfo, Limits, LockQueues, NativeReply, NativeTxn, Outcome, Page, Pin, Read, Recovery, Result,
-    Revision, Scan, WatchSpec,
+    AdminReply, AdminRequest, AtOnce, Backend, Batch, BoxStream, Capabilities, Extras, Facts, Feed, Fetched, Key,
+    KeyRange, LeaseId, LeaseInfo, Limits, NativeReply, NativeTxn, Outcome, Page, Pin, Read, Result, Revision, Scan,
+    WatchSpec,
 };
 
 /// Generates the `Decorator` trait and its blanket `Backend` implementation from a single list of methods.
@@ -16,20 +15,20 @@ macro_rules! decorator {
         { $(fn $plain:ident($($input:ident: $input_type:ty),*) -> $output:ty;)* }
         $(async fn $call:ident($($argument:ident: $argument_type:ty),*) -> $reply:ty;)*
     ) => {
-        /// A [`Backend`] that forwards the methods you don't override to an inner backend, except for `lock_queues`.
+        /// A [`Backend`] that forwards the methods you don't override to an inner backend, except for [`Extras::lock_queues`].
         ///
         /// Override async methods with a plain `async fn`, without `#[async_trait]`.
         ///
         /// To intercept every read, also override `get_together`, `native_txn` and `at_once`. Likewise, writes can go
-        /// through `native_txn`, `commit_with_flags` and `at_once`, and lease grants through `grant_with_delay`.
+        /// through `native_txn` and `at_once`, and the traits of `extras` make requests of their own.
         pub trait Decorator: fmt::Debug + Send + Sync + 'static {
             /// Returns the backend that calls are forwarded to.
             fn inner(&self) -> &dyn Backend;
 
-            /// Returns `None`, so that locks use the other methods. If you intercept no reads or writes, return the inner backend's
-            /// [`Backend::lock_queues`], which are faster.
-            fn lock_queues(&self) -> Option<&dyn LockQueues> {
-                None
+            /// Forwards to [`Backend::extras`], but leaves out `lock_queues`, so that locks use the methods that you override. If you
+            /// intercept no reads or writes, return all of the inner backend's extras, which makes locks faster.
+            fn extras(&self) -> Extras<'_> {
+                Extras { lock_queues: None, ..self.inner().extras() }
             }
             $(
                 #[doc = concat!("Forwards to [`Backend::", stringify!($plain), "`].")]
@@ -46,8 +45,8 @@ macro_rules! decorator {
         #[super::async_trait]
         #[diagnostic::do_not_recommend]
         impl<D: Decorator> Backend for D {
-            fn lock_queues(&self) -> Option<&dyn LockQueues> {
-                Decorator::lock_queues(self)
+            fn extras(&self) -> Extras<'_> {
+                Decorator::extras(self)
             }
             $(fn $plain(&self, $($input: $input_type),*) -> $output { Decorator::$plain(self, $($input),*) })*
             $(async fn $call(&self, $($argument: $argument_type),*) -> $reply {
@@ -63,19 +62,12 @@ decorator! {
         fn limits() -> Limits;
         fn list(range: &KeyRange, scan: &Scan) -> BoxStream<'static, Result<Page>>;
         fn pin() -> Option<Pin>;
-        fn portworx_lock(domain: &str, name: &str, id: &str) -> Result<(Key, Bytes)>;
-        fn lock_delay() -> Option<Duration>;
-        fn lease_lag(ttl: Duration) -> Duration;
-        fn note_domain(domain: &str) -> ();
-        fn recovery() -> Option<Recovery>;
-        fn replays_late() -> bool;
-        fn writes_at_once() -> Option<usize>;
+        fn facts() -> Facts;
         fn at_once() -> Option<&dyn AtOnce>;
         fn details() -> Vec<(&'static str, String)>;
     }
     async fn get(key: &Key, read: &Read) -> Result<Fetched>;
     async fn commit(batch: &Batch) -> Result<Outcome>;
-    async fn commit_with_flags(batch: &Batch, flags: &BTreeMap<Key, u64>) -> Result<Outcome>;
     async fn watch(spec: &WatchSpec) -> Result<Feed>;
     async fn grant(ttl: Duration) -> Result<(LeaseId, Duration)>;
     async fn keep_alive(lease: &LeaseId) -> Result<Duration>;
@@ -85,9 +77,5 @@ decorator! {
     async fn native_txn(txn: &NativeTxn) -> Result<NativeReply>;
     async fn get_together(keys: &[Key]) -> Result<Option<Vec<Fetched>>>;
     async fn admin(request: &AdminRequest) -> Result<AdminReply>;
-    async fn delete_abandoned_lock(key: &Key) -> Result<bool>;
-    async fn grant_with_delay(ttl: Duration) -> Result<(LeaseId, Duration)>;
-    async fn is_delayed(key: &Key) -> Result<bool>;
-    async fn has_lost(revision: Revision) -> Result<bool>;
     async fn close() -> Result<()>;
 }

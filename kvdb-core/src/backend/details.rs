@@ -9,7 +9,7 @@ pub const CREATED_REVISION: &str = "created_revision";
 pub const ENDPOINTS: &str = "endpoints";
 /// Changes whenever the store may have lost writes.
 pub const EPOCH: &str = "epoch";
-/// Present if each key has flags, which [`Backend::commit_with_flags`](super::Backend::commit_with_flags) can set.
+/// Present if each key has flags, which [`KeyFlags`](super::KeyFlags) can set.
 pub const KEY_FLAGS: &str = "key_flags";
 /// Present if the keys form a tree: a key exists for as long as there are keys below it.
 pub const KEYS_FORM_TREE: &str = "keys_form_tree";

@@ -6,15 +6,14 @@ mod check;
 mod conventions;
 pub mod decorator;
 pub mod details;
+mod extras;
 mod gate;
 mod known;
-mod lock_queues;
 mod observed;
 mod paced;
 mod recovery;
 pub mod registry;
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
@@ -30,12 +29,12 @@ pub use backoff::Backoff;
 pub(crate) use backoff::{sleep, sleep_outside};
 pub use bytes::Bytes;
 pub use check::{check_batch, check_txn};
+pub use extras::{Domains, Enqueued, Extras, KeyFlags, LeaseLag, LockDelay, LockQueues, LostWrites, PortworxLocks};
 pub use futures_core::stream::BoxStream;
 pub use gate::Gate;
 /// Provides the `submit!` macro, which registers a backend. See [`registry::Registration`].
 pub use inventory;
 pub use known::Known;
-pub use lock_queues::{Enqueued, LockQueues};
 pub(crate) use observed::observed;
 pub(crate) use paced::paced;
 pub use recovery::Recovery;
@@ -61,6 +60,21 @@ pub struct Pin {
     /// A value that unpins the revision when dropped.
     #[debug(skip)]
     pub hold: Box<dyn Send + Sync>,
+}
+
+/// What the engine must know about a store beyond its capabilities and limits.
+///
+/// Set the fields that apply, and end the literal with `..Facts::default()`, because later releases may add fields.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Facts {
+    /// The recovery delay and the current epoch, if the store can lose acknowledged writes, as Redis and PostgreSQL can.
+    pub recovery: Option<Recovery>,
+    /// Whether a watch that begins in the past gets its changes noticeably later than one that begins now. A lock's waiter then
+    /// watches from now, and reads what it may have missed.
+    pub replays_late: bool,
+    /// How many writes are worth sending concurrently, unless the backend limits them itself. Further writes wait in the engine,
+    /// where a timeout is safe to retry.
+    pub writes_at_once: Option<usize>,
 }
 
 /// The low-level interface that connects kvdb to a coordination store.
@@ -148,13 +162,6 @@ pub trait Backend: fmt::Debug + Send + Sync + 'static {
         Err(Error::unsupported(Capabilities::NATIVE_TXN))
     }
 
-    /// Like [`Backend::commit`], but writes the keys in `flags` with these flags, which a list has reported as
-    /// [`Annotation::Flags`]. The engine calls this only if the store reports the detail [`details::KEY_FLAGS`] and lacks
-    /// the `NATIVE_TXN` capability.
-    async fn commit_with_flags(&self, batch: &Batch, _flags: &BTreeMap<Key, u64>) -> Result<Outcome> {
-        self.commit(batch).await
-    }
-
     /// Reads several distinct keys at the same revision, and returns the results in the order of `keys`.
     ///
     /// Returns `None` if the store doesn't support this, or if there are too many keys. The engine then reads each key
@@ -174,73 +181,14 @@ pub trait Backend: fmt::Debug + Send + Sync + 'static {
         Err(Error::unsupported(request.needs()))
     }
 
-    /// Returns the key and value that the Go library portworx/kvdb writes when `id` acquires the lock `name` in
-    /// `domain`. Requires the `PORTWORX_LOCKS` capability.
-    fn portworx_lock(&self, _domain: &str, _name: &str, _id: &str) -> Result<(Key, Bytes)> {
-        Err(Error::unsupported(Capabilities::PORTWORX_LOCKS))
+    /// Returns what the engine must know about the store beyond its capabilities and limits.
+    fn facts(&self) -> Facts {
+        Facts::default()
     }
 
-    /// Deletes a lock key that another program left behind when it died, and returns whether there was such a key.
-    /// Implement this if the store doesn't remove these keys itself, as is the case with Consul.
-    async fn delete_abandoned_lock(&self, _key: &Key) -> Result<bool> {
-        Ok(false)
-    }
-
-    /// Returns the maximum lock delay if the store's leases can end before their TTL elapses, as Consul's can.
-    ///
-    /// Zero means that this client doesn't request a delay, but still respects the delays of other clients.
-    fn lock_delay(&self) -> Option<Duration> {
-        None
-    }
-
-    /// Like [`Backend::grant`], but when the lease ends, its remaining keys enter a lock delay. The delay lasts for
-    /// `ttl` or [`Backend::lock_delay`], whichever is shorter.
-    async fn grant_with_delay(&self, ttl: Duration) -> Result<(LeaseId, Duration)> {
-        self.grant(ttl).await
-    }
-
-    /// Returns whether a deleted key's lock delay is still in effect.
-    async fn is_delayed(&self, _key: &Key) -> Result<bool> {
-        Ok(false)
-    }
-
-    /// Returns how much earlier than `ttl` a lease can expire, counted from the start of its grant or keep-alive. Holders then trust
-    /// it for that much less.
-    fn lease_lag(&self, _ttl: Duration) -> Duration {
-        Duration::ZERO
-    }
-
-    /// Tells the store that a handle keeps its keys in this domain, whose name has no trailing slash. Keys are still absolute, so
-    /// this matters only to a store in which a directory has properties of its own, such as an ACL.
-    fn note_domain(&self, _domain: &str) {}
-
-    /// Returns the recovery delay and the current epoch if the store can lose acknowledged writes, as Redis and
-    /// PostgreSQL can.
-    fn recovery(&self) -> Option<Recovery> {
-        None
-    }
-
-    /// Returns whether the store knows that it has lost the write with this revision, for example in a restore. A mirror that has
-    /// copied that write then protects its target.
-    async fn has_lost(&self, _revision: Revision) -> Result<bool> {
-        Ok(false)
-    }
-
-    /// Returns the store's shortcuts for the queues of locks, if it has any.
-    fn lock_queues(&self) -> Option<&dyn LockQueues> {
-        None
-    }
-
-    /// Returns whether a watch that begins in the past gets its changes noticeably later than one that begins now. A lock's waiter
-    /// then watches from now, and reads what it may have missed.
-    fn replays_late(&self) -> bool {
-        false
-    }
-
-    /// Returns how many writes are worth sending at once, unless the backend limits them itself. Further writes wait in the engine, where
-    /// a timeout is safe to retry.
-    fn writes_at_once(&self) -> Option<usize> {
-        None
+    /// Returns the optional traits that the store implements.
+    fn extras(&self) -> Extras<'_> {
+        Extras::default()
     }
 
     /// Returns the store's synchronous fast path, if it has one.

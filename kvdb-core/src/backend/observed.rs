@@ -1,4 +1,3 @@
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -6,12 +5,12 @@ use futures_core::stream::BoxStream;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::time::Instant;
 
+use crate::backend::Extras;
 use crate::backend::decorator::Decorator;
-use crate::backend::{Enqueued, LockQueues, async_trait};
 use crate::outage::Outages;
 use crate::{
-    Backend, Batch, Capabilities, Entry, Error, Feed, Fetched, Key, KeyRange, LeaseId, LeaseInfo, NativeReply,
-    NativeTxn, Outcome, Page, Read, Result, Revision, Scan, WatchSpec,
+    Backend, Batch, Feed, Fetched, Key, KeyRange, LeaseId, LeaseInfo, NativeReply, NativeTxn, Outcome, Page, Read,
+    Result, Revision, Scan, WatchSpec,
 };
 
 /// A backend decorator that reports the results of calls to [`Outages`].
@@ -34,8 +33,9 @@ impl Decorator for Observed {
         &*self.inner
     }
 
-    fn lock_queues(&self) -> Option<&dyn LockQueues> {
-        self.inner.lock_queues().map(|_| self as &dyn LockQueues)
+    /// The engine observes these requests where it makes them.
+    fn extras(&self) -> Extras<'_> {
+        self.inner.extras()
     }
 
     async fn get(&self, key: &Key, read: &Read) -> Result<Fetched> {
@@ -53,10 +53,6 @@ impl Decorator for Observed {
 
     async fn commit(&self, batch: &Batch) -> Result<Outcome> {
         self.outages.call(self.inner.commit(batch)).await
-    }
-
-    async fn commit_with_flags(&self, batch: &Batch, flags: &BTreeMap<Key, u64>) -> Result<Outcome> {
-        self.outages.call(self.inner.commit_with_flags(batch, flags)).await
     }
 
     async fn watch(&self, spec: &WatchSpec) -> Result<Feed> {
@@ -89,51 +85,5 @@ impl Decorator for Observed {
 
     async fn native_txn(&self, txn: &NativeTxn) -> Result<NativeReply> {
         self.outages.call(self.inner.native_txn(txn)).await
-    }
-
-    async fn grant_with_delay(&self, ttl: Duration) -> Result<(LeaseId, Duration)> {
-        self.outages.call(self.inner.grant_with_delay(ttl)).await
-    }
-
-    async fn is_delayed(&self, key: &Key) -> Result<bool> {
-        self.outages.call(self.inner.is_delayed(key)).await
-    }
-
-    async fn has_lost(&self, revision: Revision) -> Result<bool> {
-        self.outages.call(self.inner.has_lost(revision)).await
-    }
-
-    async fn delete_abandoned_lock(&self, key: &Key) -> Result<bool> {
-        self.outages.call(self.inner.delete_abandoned_lock(key)).await
-    }
-}
-
-impl Observed {
-    fn queues(&self) -> Result<&dyn LockQueues> {
-        self.inner.lock_queues().ok_or_else(|| Error::unsupported(Capabilities::LEASES))
-    }
-}
-
-/// `until_deleted` is not observed, because it waits for another client.
-#[async_trait]
-impl LockQueues for Observed {
-    async fn enqueue(&self, batch: &Batch, directory: &str) -> Result<Enqueued> {
-        self.outages.call(self.queues()?.enqueue(batch, directory)).await
-    }
-
-    async fn names(&self, lease: &LeaseId, directory: &str) -> Result<Vec<Key>> {
-        self.outages.call(self.queues()?.names(lease, directory)).await
-    }
-
-    async fn entries(&self, lease: &LeaseId, keys: &[Key]) -> Result<Vec<Entry>> {
-        self.outages.call(self.queues()?.entries(lease, keys)).await
-    }
-
-    async fn until_deleted(&self, lease: &LeaseId, key: &Key, written: Revision) -> Result<bool> {
-        self.queues()?.until_deleted(lease, key, written).await
-    }
-
-    async fn dequeue(&self, key: &Key) -> Result<bool> {
-        self.outages.call(self.queues()?.dequeue(key)).await
     }
 }

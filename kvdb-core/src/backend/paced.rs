@@ -9,7 +9,7 @@ use tokio::time::{Instant, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::decorator::Decorator;
-use super::{Gate, LockQueues};
+use super::{Extras, Gate};
 use crate::{Backend, Batch, NativeReply, NativeTxn, Outcome, Result, Retry};
 
 #[derive(Debug)]
@@ -28,9 +28,9 @@ struct Queue {
     overdue: Mutex<Option<Instant>>,
 }
 
-/// Applies [`Backend::writes_at_once`].
+/// Applies [`Facts::writes_at_once`](super::Facts::writes_at_once).
 pub(crate) fn paced(inner: Arc<dyn Backend>) -> Arc<dyn Backend> {
-    let Some(writes) = inner.writes_at_once() else { return inner };
+    let Some(writes) = inner.facts().writes_at_once else { return inner };
     let half = writes.div_ceil(2);
     let queue = Arc::new(Queue { permits: Semaphore::new(half), overdue: Mutex::default() });
     Arc::new(Paced { inner, inline: Semaphore::new(half), queue })
@@ -69,8 +69,8 @@ impl Decorator for Paced {
         &*self.inner
     }
 
-    fn lock_queues(&self) -> Option<&dyn LockQueues> {
-        self.inner.lock_queues()
+    fn extras(&self) -> Extras<'_> {
+        self.inner.extras()
     }
 
     async fn commit(&self, batch: &Batch) -> Result<Outcome> {

@@ -18,7 +18,9 @@ use super::job_ids::JobIds;
 use super::keys::RecentListings;
 use super::lifecycle::{Lifecycle, RuntimeEnd, Working};
 use super::lock::HeldGoKeys;
+use crate::backend::LockDelay;
 use crate::monitor::MonitorSlot;
+use crate::outage::Outages;
 use crate::random::Generator;
 use crate::types::{Compat, Turns};
 use crate::{
@@ -30,6 +32,8 @@ use crate::{
 pub(crate) struct Core {
     pub(crate) name: &'static str,
     pub(crate) backend: Arc<dyn Backend>,
+    /// Records the results of the requests that go through the backend's extras. The backend itself is already observed.
+    pub(crate) outages: Arc<Outages>,
     pub(crate) domain: Domain,
     pub(crate) compat: Compat,
     pub(crate) password_file: Option<std::path::PathBuf>,
@@ -58,6 +62,7 @@ impl Core {
     pub(crate) fn new(
         name: &'static str,
         backend: Arc<dyn Backend>,
+        outages: Arc<Outages>,
         domain: Domain,
         timeout: Duration,
         runtime: runtime::Handle,
@@ -74,6 +79,7 @@ impl Core {
             listings: (!backend.capabilities().contains(Capabilities::WATCH_RESUME)).then(RecentListings::default),
             held_go_keys: None,
             backend,
+            outages,
             domain,
             compat: Compat::None,
             password_file: None,
@@ -97,6 +103,7 @@ impl Core {
             listings: None,
             held_go_keys: None,
             backend,
+            outages: Arc::clone(&self.outages),
             domain: self.domain.clone(),
             compat: self.compat,
             password_file: None,
@@ -215,6 +222,17 @@ impl Core {
 
     pub(crate) fn require(&self, capability: Capabilities) -> Result<()> {
         if self.has(capability) { Ok(()) } else { Err(Error::unsupported(capability)) }
+    }
+
+    /// Returns the longest lock delay, if the store has such delays.
+    pub(crate) fn lock_delay(&self) -> Option<Duration> {
+        self.backend.extras().lock_delay.map(LockDelay::longest_delay)
+    }
+
+    /// Returns whether a deleted key's lock delay is still in effect.
+    pub(crate) async fn is_delayed(&self, key: &Key) -> Result<bool> {
+        let Some(store) = self.backend.extras().lock_delay else { return Ok(false) };
+        self.outages.call(store.is_delayed(key)).await
     }
 
     /// Returns a target's range, after checking its bounds against the key size limit (contract 1.7).

@@ -138,7 +138,7 @@ impl Engine {
     #[must_use]
     pub fn lock_validity(&self, ttl: Duration) -> Duration {
         let ttl = self.lease_validity(ttl);
-        self.core.backend.lock_delay().filter(|delay| !delay.is_zero()).map_or(ttl, |delay| ttl.min(delay))
+        self.core.lock_delay().filter(|delay| !delay.is_zero()).map_or(ttl, |delay| ttl.min(delay))
     }
 
     /// Returns how long a keep-alive protects a job with this TTL: the TTL, or Redis's recovery delay if that is shorter.
@@ -156,7 +156,7 @@ impl Engine {
     /// Returns the store's recovery delay and its current epoch.
     #[doc(hidden)]
     pub fn recovery(&self) -> Option<Recovery> {
-        self.core.backend.recovery()
+        self.core.backend.facts().recovery
     }
 
     /// Call this before a key is written, and pass the result to [`Engine::held_key`].
@@ -320,10 +320,11 @@ impl Engine {
         }
     }
 
-    /// See [`Backend::has_lost`](crate::Backend::has_lost).
+    /// See [`LostWrites::has_lost`](crate::backend::LostWrites::has_lost).
     #[doc(hidden)]
     pub async fn has_lost(&self, revision: Revision) -> Result<bool> {
-        self.core.deadline(None).read(|| self.core.backend.has_lost(revision)).await
+        let Some(store) = self.core.backend.extras().lost_writes else { return Ok(false) };
+        self.core.deadline(None).read(|| self.core.outages.call(store.has_lost(revision))).await
     }
 
     /// Deletes a note, if it exists.

@@ -25,6 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::options::Common;
+use crate::outage::Outages;
 use crate::types::{Compat, GoStore, present_runtime};
 use crate::{Backend, Error, LockLayout, Operation, Options, Result};
 
@@ -102,6 +103,7 @@ impl Engine {
     pub(crate) fn open(
         name: &'static str,
         backend: Arc<dyn Backend>,
+        outages: Arc<Outages>,
         domain_name: &str,
         options: &Options,
     ) -> Result<Self> {
@@ -117,10 +119,10 @@ impl Engine {
         common.lock_layout.check(backend.capabilities()).map_err(invalid)?;
         let domain = Self::domain(name, domain_name, &common).map_err(invalid)?;
         let runtime = present_runtime().map_err(invalid)?;
-        if !domain.name().is_empty() {
-            backend.note_domain(domain.name());
+        if let Some(store) = backend.extras().domains.filter(|_| !domain.name().is_empty()) {
+            store.note_domain(domain.name());
         }
-        let mut core = Core::new(name, backend, domain, common.timeout, runtime);
+        let mut core = Core::new(name, backend, outages, domain, common.timeout, runtime);
         core.compat = common.compat;
         core.held_go_keys = implies_go_locks.then(HeldGoKeys::default);
         core.password_file = options.password_file().map(Into::into);

@@ -147,7 +147,7 @@ impl Handle {
         options: &Options,
     ) -> Result<Self> {
         let backend = paced(observed(backend, Arc::clone(&outages)));
-        let base = Arc::new(Engine::open(name, backend, domain, options)?);
+        let base = Arc::new(Engine::open(name, backend, Arc::clone(&outages), domain, options)?);
         let _ = outages.monitor.set(Arc::clone(base.monitor()));
         let store = Arc::downgrade(&base);
         let runtime = present_runtime()?;

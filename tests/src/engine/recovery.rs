@@ -27,7 +27,7 @@ tests! {
 async fn open(ctx: &Ctx, delay: Duration) -> Proof<(Handle, Option<Duration>)> {
     let option = (ctx.store().name() == "redis").then_some(("recovery_delay", delay.as_secs()));
     let store = ctx.connect(&option.into_iter().collect()).await?;
-    let reported = store.recovery().map(|recovery| recovery.delay).filter(|delay| !delay.is_zero());
+    let reported = store.facts().recovery.map(|recovery| recovery.delay).filter(|delay| !delay.is_zero());
     ensure!(option.is_none() || reported == Some(delay), "the recovery delay is {reported:?}");
     Ok((ctx.handle(store, ctx.domain(), Options::new())?, reported))
 }

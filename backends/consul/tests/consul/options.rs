@@ -25,7 +25,7 @@ async fn use_everything(store: &dyn Backend) {
     assert_eq!(get(store, &keys[1]).await, Some(entry));
     assert_eq!(store.get_together(&keys).await.unwrap().unwrap().len(), 2);
     assert_eq!(commit(store, keys.iter().cloned().map(Guard::Absent).collect(), vec![]).await, Outcome::Conflict);
-    assert!(!store.is_delayed(&keys[0]).await.unwrap());
+    assert!(!store.extras().lock_delay.unwrap().is_delayed(&keys[0]).await.unwrap());
     store.keep_alive(&lease).await.unwrap();
     store.revoke(&lease).await.unwrap();
     assert_eq!(kind(store.keep_alive(&lease)).await, ErrorKind::LeaseNotFound);

@@ -153,7 +153,7 @@ async fn the_store_also_waits_for_the_blind_time_of_a_single_sentinel() {
     let servers = with_sentinels(1);
     let single = open(&servers.sentinels.endpoints()[0], &delayed(DELAY).set("master_name", NAME)).await.unwrap();
     single.grant(LONG).await.unwrap();
-    assert_eq!(single.recovery().unwrap().delay, DELAY, "what a holder trusts");
+    assert_eq!(single.facts().recovery.unwrap().delay, DELAY, "what a holder trusts");
     drop(single);
     // The first wait is long over.
     servers.redis(0, &["HSET", &part("header"), "began", "1"]).unwrap();

@@ -10,6 +10,7 @@ mod request;
 use std::fmt;
 use std::sync::Arc;
 
+use kvdb_core::backend::Facts;
 use kvdb_core::backend::decorator::Decorator;
 use kvdb_core::{AtOnce, Backend, Batch, Fetched, Key, Op, Outcome, Read, Result};
 
@@ -75,8 +76,8 @@ impl<F: Fn(&Key, &Fetched) + Send + Sync + 'static> Decorator for Batched<F> {
     }
 
     /// The lanes have their own limit.
-    fn writes_at_once(&self) -> Option<usize> {
-        None
+    fn facts(&self) -> Facts {
+        Facts { writes_at_once: None, ..self.store.facts() }
     }
 
     /// Disables the synchronous fast path, whose calls would overtake queued calls.

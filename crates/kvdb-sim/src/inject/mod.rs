@@ -10,8 +10,9 @@ use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use kvdb_core::backend::decorator::Decorator;
 use kvdb_core::backend::{
-    AdminReply, AdminRequest, AtOnce, Backend, Batch, BoxStream, Error, ErrorKind, Feed, Fetched, Key, KeyRange,
-    LeaseId, LeaseInfo, NativeReply, NativeTxn, Outcome, Page, Read, Result, Revision, Scan, WatchSpec,
+    AdminReply, AdminRequest, AtOnce, Backend, Batch, BoxStream, Error, ErrorKind, Extras, Feed, Fetched, Key,
+    KeyRange, LeaseId, LeaseInfo, LockDelay, NativeReply, NativeTxn, Outcome, Page, Read, Result, Revision, Scan,
+    WatchSpec, async_trait,
 };
 pub use skipping::skip_states;
 use tokio::sync::oneshot;
@@ -175,15 +176,36 @@ impl Decorator for Injected {
         send!(self, Call::Admin, admin(request))
     }
 
-    async fn grant_with_delay(&self, ttl: Duration) -> Result<(LeaseId, Duration)> {
-        self.send(Call::Grant(ttl), |store| async move { store.grant_with_delay(ttl).await }).await
-    }
-
-    async fn is_delayed(&self, key: &Key) -> Result<bool> {
-        send!(self, Call::Get(key.clone()), is_delayed(key))
+    fn extras(&self) -> Extras<'_> {
+        let extras = self.store.extras();
+        Extras { lock_delay: extras.lock_delay.map(|_| self as _), lock_queues: None, ..extras }
     }
 
     async fn close(&self) -> Result<()> {
         send!(self, Call::Close, close())
     }
+}
+
+#[async_trait]
+impl LockDelay for Injected {
+    fn longest_delay(&self) -> Duration {
+        self.store.extras().lock_delay.map_or_default(LockDelay::longest_delay)
+    }
+
+    async fn grant_with_delay(&self, ttl: Duration) -> Result<(LeaseId, Duration)> {
+        self.send(Call::Grant(ttl), |store| async move { lock_delay(&*store)?.grant_with_delay(ttl).await }).await
+    }
+
+    async fn is_delayed(&self, key: &Key) -> Result<bool> {
+        let key = key.clone();
+        self.send(Call::Get(key.clone()), |store| async move { lock_delay(&*store)?.is_delayed(&key).await }).await
+    }
+}
+
+/// Returns the lock delay of a store that a decorator wraps, because that decorator offers one only if the store has.
+///
+/// # Errors
+/// Returns `Internal` if the store has none.
+pub fn lock_delay(store: &dyn Backend) -> Result<&dyn LockDelay> {
+    store.extras().lock_delay.ok_or_else(|| Error::new(ErrorKind::Internal, "the wrapped store has no lock delay"))
 }

@@ -38,12 +38,13 @@ pub(crate) struct Request {
 
 impl Request {
     pub(crate) fn lock(client: &Client, name: &str, mode: Mode) -> Self {
-        Self { has_delay: client.ledger.backend.lock_delay().is_some(), mode, ..Self::job(client, name) }
+        Self { has_delay: client.ledger.backend.extras().lock_delay.is_some(), mode, ..Self::job(client, name) }
     }
 
     pub(crate) fn job(client: &Client, name: &str) -> Self {
         // The ledger's delay is below its TTLs, which protects a holder only where the delay always caps `valid_until`.
-        let has_recovery = client.ledger.backend.recovery().is_some_and(|recovery| recovery.durable_after.is_none());
+        let has_recovery =
+            client.ledger.backend.facts().recovery.is_some_and(|recovery| recovery.durable_after.is_none());
         Self { has_recovery, ..Self::claim(name) }
     }
 

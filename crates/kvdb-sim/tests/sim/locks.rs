@@ -190,7 +190,7 @@ async fn lock_within(client: &Client, wait: Duration) -> Result<LockGuard> {
     call.layout(ledger.locks.layout).await.inspect_err(|error| {
         if let ErrorKind::LockTimeout { holder } = error.kind() {
             assert!(began.elapsed() >= wait, "a wait of {wait:?} ended after {:?}", began.elapsed());
-            let is_delayed = ledger.backend.recovery().is_some() && error.message().contains("recovery_delay");
+            let is_delayed = ledger.backend.facts().recovery.is_some() && error.message().contains("recovery_delay");
             assert!(holder.is_some() || is_delayed, "the error does not name the holder: {error}");
         }
         let failed = FailedWait { client: id.client, call: began..Instant::now(), wait, error: error.kind().clone() };
@@ -455,7 +455,11 @@ async fn own_lock(client: &Client) -> Result<()> {
 
 async fn own_locks_become_free(ledger: &Ledger) -> Result<()> {
     let kv = &ledger.witness;
-    let delay = ledger.backend.lock_delay().map(|longest| longest.min(kv.lock_ttl()) + Duration::from_secs(1));
+    let delay = ledger
+        .backend
+        .extras()
+        .lock_delay
+        .map(|store| store.longest_delay().min(kv.lock_ttl()) + Duration::from_secs(1));
     let limit = kv.lock_ttl() + kv.limits().ttl_slack + delay.unwrap_or_default() + ROUND_TRIPS;
     try_join_all(CLIENTS.map(async |client| kv.lock(&format!("own/{client}")).wait(limit).await)).await.map(drop)
 }

@@ -319,7 +319,7 @@ async fn another_refused_write_names_the_time_left_and_can_be_repeated() -> Resu
 async fn the_option_sets_the_delay_and_zero_turns_it_off() -> Result<()> {
     let sim = Sim::like(Profile::Redis);
     let with = |delay| Options::new().set("recovery_delay", delay);
-    assert_eq!(sim.backend_with("first", &with("32s"))?.recovery(), Recovery::new(2 * DELAY, 0));
+    assert_eq!(sim.backend_with("first", &with("32s"))?.facts().recovery, Recovery::new(2 * DELAY, 0));
     assert_eq!(sim.client_with("wrong", "", &with("soon")).unwrap_err(), ErrorKind::InvalidConfig);
     let began = Instant::now();
     let unprotected = sim.client_with("a", "", &with("0s"))?.try_lock("a").ttl(LONG_TTL).await?;

@@ -5,8 +5,9 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use kvdb_core::backend::decorator::Decorator;
-use kvdb_core::{Backend, Error, Key, Result};
-use kvdb_sim::inject::{Call, Injected, Transport};
+use kvdb_core::backend::{Extras, LockDelay, async_trait};
+use kvdb_core::{Backend, Error, Key, LeaseId, Result};
+use kvdb_sim::inject::{Call, Injected, Transport, lock_delay};
 use tokio::sync::oneshot;
 
 /// The fault of a call.
@@ -131,8 +132,24 @@ impl Decorator for Faulty {
         &self.inner
     }
 
+    fn extras(&self) -> Extras<'_> {
+        let extras = Backend::extras(&self.inner);
+        Extras { lock_delay: extras.lock_delay.map(|_| self as _), ..extras }
+    }
+}
+
+#[async_trait]
+impl LockDelay for Faulty {
+    fn longest_delay(&self) -> Duration {
+        self.inner.longest_delay()
+    }
+
+    async fn grant_with_delay(&self, ttl: Duration) -> Result<(LeaseId, Duration)> {
+        self.inner.grant_with_delay(ttl).await
+    }
+
     /// This call has no faults and is not recorded, so that a [`Call::Get`] is always a read of the key.
     async fn is_delayed(&self, key: &Key) -> Result<bool> {
-        self.store.is_delayed(key).await
+        lock_delay(&*self.store)?.is_delayed(key).await
     }
 }

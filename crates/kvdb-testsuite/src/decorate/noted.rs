@@ -88,8 +88,8 @@ impl Decorator for Noted {
         self.last.note(Call::Watch(spec.clone()), self.inner.watch(spec).await)
     }
 
-    fn lock_queues(&self) -> Option<&dyn kvdb_core::backend::LockQueues> {
-        self.inner.lock_queues()
+    fn extras(&self) -> kvdb_core::backend::Extras<'_> {
+        self.inner.extras()
     }
 
     fn at_once(&self) -> Option<&dyn AtOnce> {

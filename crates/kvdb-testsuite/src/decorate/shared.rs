@@ -1,4 +1,3 @@
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +10,7 @@ use kvdb_core::{
 };
 use tokio::sync::watch;
 
-/// One client's view of a shared backend. Closing it closes only this view.
+/// One client's view of a shared backend. Closing it closes only this view, except for the backend's extras.
 #[derive(Debug)]
 pub struct Shared {
     inner: Arc<dyn Backend>,
@@ -109,26 +108,6 @@ impl Decorator for Shared {
 
     async fn admin(&self, request: &AdminRequest) -> Result<AdminReply> {
         self.open()?.admin(request).await
-    }
-
-    async fn grant_with_delay(&self, ttl: Duration) -> Result<(LeaseId, Duration)> {
-        self.open()?.grant_with_delay(ttl).await
-    }
-
-    async fn is_delayed(&self, key: &Key) -> Result<bool> {
-        self.open()?.is_delayed(key).await
-    }
-
-    async fn commit_with_flags(&self, batch: &Batch, flags: &BTreeMap<Key, u64>) -> Result<Outcome> {
-        self.open()?.commit_with_flags(batch, flags).await
-    }
-
-    async fn has_lost(&self, revision: Revision) -> Result<bool> {
-        self.open()?.has_lost(revision).await
-    }
-
-    async fn delete_abandoned_lock(&self, key: &Key) -> Result<bool> {
-        self.open()?.delete_abandoned_lock(key).await
     }
 
     async fn close(&self) -> Result<()> {

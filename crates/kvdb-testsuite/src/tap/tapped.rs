@@ -2,7 +2,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use kvdb_core::backend::decorator::Decorator;
-use kvdb_core::{Backend, Batch, Capabilities, Feed, LeaseId, NativeReply, NativeTxn, Outcome, Pin, Result, WatchSpec};
+use kvdb_core::backend::{Extras, LockDelay, async_trait};
+use kvdb_core::{
+    Backend, Batch, Capabilities, Feed, Key, LeaseId, NativeReply, NativeTxn, Outcome, Pin, Result, WatchSpec,
+};
+use kvdb_sim::inject::lock_delay;
 
 use super::{Call, Faults, Record, feed};
 
@@ -66,8 +70,9 @@ impl Decorator for Tapped {
         self.granted(self.inner.grant(clamp.unwrap_or(ttl)).await?).await
     }
 
-    async fn grant_with_delay(&self, ttl: Duration) -> Result<(LeaseId, Duration)> {
-        self.granted(self.inner.grant_with_delay(ttl).await?).await
+    fn extras(&self) -> Extras<'_> {
+        let extras = self.inner.extras();
+        Extras { lock_delay: extras.lock_delay.map(|_| self as _), lock_queues: None, ..extras }
     }
 
     async fn keep_alive(&self, lease: &LeaseId) -> Result<Duration> {
@@ -88,5 +93,20 @@ impl Decorator for Tapped {
     /// Leaves the store open, because other handles may use it.
     async fn close(&self) -> Result<()> {
         Ok(())
+    }
+}
+
+#[async_trait]
+impl LockDelay for Tapped {
+    fn longest_delay(&self) -> Duration {
+        self.inner.extras().lock_delay.map_or_default(LockDelay::longest_delay)
+    }
+
+    async fn grant_with_delay(&self, ttl: Duration) -> Result<(LeaseId, Duration)> {
+        self.granted(lock_delay(&*self.inner)?.grant_with_delay(ttl).await?).await
+    }
+
+    async fn is_delayed(&self, key: &Key) -> Result<bool> {
+        lock_delay(&*self.inner)?.is_delayed(key).await
     }
 }

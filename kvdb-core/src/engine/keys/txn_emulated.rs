@@ -3,6 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use futures_util::FutureExt as _;
+
 use super::write::{fence_holds, mismatched_reply, unchanged};
 use crate::engine::core::{Core, key_inside};
 use crate::engine::deadline::Deadline;
@@ -64,9 +66,9 @@ impl Core {
                 return Err(Error::new(ErrorKind::TooLarge { limit }, message));
             }
             // A batch without writes only checks that the entries have not changed. It can be retried.
-            let commit = || match flags.is_empty() {
-                true => self.backend.commit(&choice.batch),
-                false => self.backend.commit_with_flags(&choice.batch, flags),
+            let commit = || match self.backend.extras().key_flags.filter(|_| !flags.is_empty()) {
+                Some(store) => self.outages.call(store.commit_with_flags(&choice.batch, flags)).boxed(),
+                None => self.backend.commit(&choice.batch),
             };
             match if writes { deadline.write(commit).await } else { deadline.read(commit).await } {
                 Ok(Outcome::Committed { revision, results }) => {

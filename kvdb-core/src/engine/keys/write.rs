@@ -220,7 +220,7 @@ impl Core {
 
     /// Returns whether a key with this plain TTL need not wait for the store's recovery delay (contract 8.18).
     pub(super) fn outlasts_recovery_delay(&self, ttl: Duration) -> bool {
-        self.backend.recovery().is_some_and(|recovery| ttl > recovery.delay) && self.has(Capabilities::NATIVE_TXN)
+        self.backend.facts().recovery.is_some_and(|recovery| ttl > recovery.delay) && self.has(Capabilities::NATIVE_TXN)
     }
 
     /// Checks with the store that each fence's lock is still held.

@@ -120,16 +120,17 @@ impl HeldKeys {
 
     /// Returns how long a keep-alive of a lease with this TTL can be trusted.
     pub(crate) fn validity(&self, ttl: Duration) -> Duration {
-        let ttl = ttl.saturating_sub(self.backend.lease_lag(ttl));
+        let ttl = ttl.saturating_sub(self.backend.extras().lease_lag.map_or_default(|store| store.lease_lag(ttl)));
         self.backend
-            .recovery()
+            .facts()
+            .recovery
             .filter(|recovery| recovery.durable_after.is_none())
             .map_or(ttl, |recovery| ttl.min(recovery.delay))
     }
 
     /// Returns how long a keep-alive protects a new key, if it protects the key's lease for `validity`.
     pub(crate) fn first_validity(&self, validity: Duration) -> Duration {
-        let delay = self.backend.recovery().map(|recovery| recovery.delay).filter(|delay| !delay.is_zero());
+        let delay = self.backend.facts().recovery.map(|recovery| recovery.delay).filter(|delay| !delay.is_zero());
         delay.map_or(validity, |delay| validity.min(delay))
     }
 
@@ -145,7 +146,7 @@ impl HeldKeys {
     }
 
     pub(crate) fn epoch(&self) -> u64 {
-        self.backend.recovery().map_or(0, |recovery| recovery.epoch)
+        self.backend.facts().recovery.map_or(0, |recovery| recovery.epoch)
     }
 
     /// Call this before a key is written, and pass the result to [`HeldKeys::add`].
@@ -165,7 +166,7 @@ impl HeldKeys {
         before: BeforeWrite,
         timeout: Duration,
     ) -> HeldKey {
-        let Some(recovery) = self.backend.recovery() else { return HeldKey(None) };
+        let Some(recovery) = self.backend.facts().recovery else { return HeldKey(None) };
         let mut checked = Checked {
             lease: lease.clone(),
             key: key.clone(),
@@ -201,7 +202,7 @@ impl HeldKeys {
     pub(super) async fn keep_alive(&self, lease: &LeaseId) -> Result<Duration> {
         let sent = Instant::now();
         let granted = self.backend.keep_alive(lease).await?;
-        let Some(recovery) = self.backend.recovery() else { return Ok(granted) };
+        let Some(recovery) = self.backend.facts().recovery else { return Ok(granted) };
         let keys: Vec<_> =
             self.keys.lock().iter().filter_map(Weak::upgrade).filter(|key| key.lease == *lease).collect();
         let due = keys.iter().filter(|key| key.epoch.load(Ordering::Acquire) < recovery.epoch);

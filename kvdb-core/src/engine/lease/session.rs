@@ -322,8 +322,10 @@ impl Leases {
             return Ok(session);
         }
         let grant = || {
-            let backend = &self.core.backend;
-            let attempt = if delay.is_some() { backend.grant_with_delay(ttl) } else { backend.grant(ttl) };
+            let attempt = match self.core.backend.extras().lock_delay.filter(|_| delay.is_some()) {
+                Some(store) => self.core.outages.call(store.grant_with_delay(ttl)).boxed(),
+                None => self.core.backend.grant(ttl),
+            };
             attempt.inspect(|result| slot.note(result))
         };
         let (lease, granted, sent) =

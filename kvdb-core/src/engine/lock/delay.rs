@@ -1,6 +1,6 @@
 //! The lock delay: a holder keeps its place in the queue for a while if its lease ends early.
 //!
-//! On a store with [`Backend::lock_delay`](crate::Backend::lock_delay), a waiter writes a *claim* together with its
+//! On a store with a [`LockDelay`](crate::backend::LockDelay), a waiter writes a *claim* together with its
 //! key. The claim is stored at `<directory>/hold/<id>` and has no lease. The waiter deletes both keys when it leaves.
 //! If its lease ends first, the claim becomes an *orphan*, which keeps the waiter's position while the store delays the
 //! waiter's key. After that, a later waiter deletes the orphan.
@@ -41,9 +41,9 @@ impl Locks {
         for orphan in queue.orphans_before(waiter) {
             let Some(key) = directory.waiter_of(&orphan.key) else { continue };
             let mut deadline = Deadline::new(timeout);
-            if deadline.read(|| backend.is_delayed(&key)).await? {
+            if deadline.read(|| self.core.is_delayed(&key)).await? {
                 queue.insert(orphan);
-            } else if backend.lock_delay().is_some() {
+            } else if self.core.lock_delay().is_some() {
                 let batch = delete_if_ours(&orphan.key, orphan.modified);
                 deadline.harmless(|| backend.commit(&batch)).await?;
             }
@@ -59,7 +59,7 @@ impl Locks {
         loop {
             tokio::time::sleep(POLL).await;
             for key in &waiters {
-                if matches!(self.core.deadline(None).one(self.core.backend.is_delayed(key)).await, Ok(false)) {
+                if matches!(self.core.deadline(None).one(self.core.is_delayed(key)).await, Ok(false)) {
                     return;
                 }
             }

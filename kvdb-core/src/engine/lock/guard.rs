@@ -584,7 +584,8 @@ impl Locks {
             if let Some(seat) = seat.filter(|_| existed) {
                 seat.hand_over(held.key.1);
             }
-            if !held.session.is_dedicated && !held.session.has_delay && self.core.backend.lock_queues().is_none() {
+            if !held.session.is_dedicated && !held.session.has_delay && self.core.backend.extras().lock_queues.is_none()
+            {
                 self.waiter_ids.give_back(&held.key.0, held.key.1);
             }
         }

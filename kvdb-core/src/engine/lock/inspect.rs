@@ -115,7 +115,7 @@ impl Locks {
     /// Returns whether a key is a claim whose lock delay is still in effect.
     async fn is_delayed(&self, directory: &Directory, claim: &Key) -> Result<bool> {
         let Some(waiter) = directory.waiter_of(claim) else { return Ok(false) };
-        match self.core.deadline(None).read(|| self.core.backend.is_delayed(&waiter)).await {
+        match self.core.deadline(None).read(|| self.core.is_delayed(&waiter)).await {
             // On Consul this check needs write permission. If we cannot tell, don't show the lock as free.
             Err(error) if error == ErrorKind::PermissionDenied => Ok(true),
             delayed => delayed,

@@ -143,8 +143,8 @@ impl Locks {
         }
         let backend = &self.core.backend;
         if !session.is_dedicated {
-            if let Some(queues) = backend.lock_queues() {
-                return deadline.harmless(|| queues.dequeue(key)).await;
+            if let Some(queues) = backend.extras().lock_queues {
+                return deadline.harmless(|| self.core.outages.call(queues.dequeue(key))).await;
             }
             let batch = delete_if_ours(key, written);
             return Ok(deadline.harmless(|| backend.commit(&batch)).await? != Outcome::Conflict);

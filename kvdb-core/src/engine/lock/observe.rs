@@ -10,7 +10,7 @@ use super::Locks;
 use super::queue::{Directory, Queue};
 use crate::backend::Backoff;
 use crate::engine::core::closed_error;
-use crate::engine::deadline::{Deadline, is_safe_to_repeat};
+use crate::engine::deadline::is_safe_to_repeat;
 use crate::engine::feed::{ResumingFeed, Step};
 use crate::{
     Capabilities, Change, Changes, Entry, ErrorKind, Key, KeyRange, LockHolder, LockLayout, OnGap, Operation, Result,
@@ -130,11 +130,6 @@ impl Holders {
 
 /// Reads the queue and the Go library's key directly, because their two feeds may be at different revisions.
 async fn portworx_holder(locks: &Locks, name: &str) -> Result<Option<LockHolder>> {
-    let mut backoff = Backoff::new();
-    loop {
-        match locks.portworx_holder(name, Deadline::new(locks.core.timeout)).await {
-            Err(error) if is_safe_to_repeat(&error) || *error.kind() == ErrorKind::Timeout => backoff.pause().await,
-            holder => return holder,
-        }
-    }
+    let read = || locks.portworx_holder(name, locks.core.deadline(None));
+    Backoff::retry(read, |error| is_safe_to_repeat(error) || *error == ErrorKind::Timeout).await
 }

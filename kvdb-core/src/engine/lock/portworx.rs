@@ -15,13 +15,13 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::Locks;
-use crate::backend::Backoff;
+use crate::backend::{Backoff, PortworxLocks};
 use crate::engine::deadline::{Deadline, is_safe_to_repeat};
 use crate::key_text::short;
 use crate::types::Attachment;
 use crate::{
-    Batch, Entry, Error, ErrorKind, Guard, Key, KeyRange, LeaseId, LockHolder, LockLayout, Op, OpResult, Outcome,
-    Result, Retry,
+    Batch, Capabilities, Entry, Error, ErrorKind, Guard, Key, KeyRange, LeaseId, LockHolder, LockLayout, Op, OpResult,
+    Outcome, Result, Retry,
 };
 
 /// The Go library's keys of the locks that a handle holds. An entry counts for as long as its attachment lives.
@@ -82,7 +82,8 @@ impl Locks {
                     // Created by an attempt whose reply was lost.
                     return Ok(entry);
                 }
-                if entry.lease.is_none() && self.core.backend.delete_abandoned_lock(&key).await? {
+                if entry.lease.is_none() && self.core.outages.call(self.go_locks()?.delete_abandoned_lock(&key)).await?
+                {
                     continue;
                 }
                 if entry.lease.is_none() && self.core.held_go_keys.is_some() {
@@ -118,7 +119,11 @@ impl Locks {
     pub(super) fn portworx_lock(&self, name: &str, id: &str) -> Result<(Key, Bytes)> {
         let key = self.core.domain.key(name)?;
         let name = self.core.domain.relative(&key).unwrap_or_default();
-        self.core.backend.portworx_lock(self.core.domain.name(), &name, id)
+        Ok(self.go_locks()?.portworx_lock(self.core.domain.name(), &name, id))
+    }
+
+    fn go_locks(&self) -> Result<&dyn PortworxLocks> {
+        self.core.backend.extras().portworx_locks.ok_or_else(|| Error::unsupported(Capabilities::PORTWORX_LOCKS))
     }
 
     /// Returns the holder: a Go process if it has the key, otherwise the first waiter in the queue.

@@ -125,7 +125,7 @@ impl Locks {
         let core = &self.core;
         core.ensure_open()?;
         let has_history = core.has(Capabilities::WATCH_RESUME);
-        let resumed = after.filter(|_| has_history && !(waiter.is_some() && core.backend.replays_late()));
+        let resumed = after.filter(|_| has_history && !(waiter.is_some() && core.backend.facts().replays_late));
         let spec = WatchSpec::new(blockers.range.clone(), resumed, false);
         // If the store rejects the watch permanently, the read below still shows whether the blockers have left.
         let feed = match core.deadline(None).one(core.open_feed(&spec)).await {

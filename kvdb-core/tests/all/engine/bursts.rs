@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use kvdb_core::backend::Facts;
 use kvdb_core::backend::decorator::Decorator;
 use kvdb_core::backend::{AtOnce, Backend, Batch, Outcome};
 use kvdb_core::prelude::*;
@@ -28,8 +29,8 @@ impl Decorator for Slow {
         None
     }
 
-    fn writes_at_once(&self) -> Option<usize> {
-        Some(16)
+    fn facts(&self) -> Facts {
+        Facts { writes_at_once: Some(16), ..self.store.facts() }
     }
 
     async fn commit(&self, batch: &Batch) -> kvdb_core::Result<Outcome> {

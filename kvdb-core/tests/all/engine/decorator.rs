@@ -1,15 +1,16 @@
 //! Checks that a decorator forwards every method of `Backend`, and that the backend guide mentions each one.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Mutex;
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use kvdb_core::backend::{
-    AdminReply, AdminRequest, AtOnce, Backend, Batch, BoxStream, Bytes, Capabilities, Error, Feed, Fetched, Key,
-    KeyRange, LeaseId, LeaseInfo, Limits, NativeReply, NativeTxn, Outcome, Page, Pin, Read, Result, Revision, Scan,
-    WatchSpec, async_trait, decorator,
+    AdminReply, AdminRequest, AtOnce, Backend, Batch, BoxStream, Capabilities, Error, Extras, Facts, Feed, Fetched,
+    Key, KeyRange, LeaseId, LeaseInfo, Limits, NativeReply, NativeTxn, Outcome, Page, Pin, Read, Result, Revision,
+    Scan, WatchSpec, async_trait, decorator,
 };
+use kvdb_sim::{Profile, Sim};
 
 use crate::common::backend;
 
@@ -18,12 +19,12 @@ use crate::common::backend;
 struct Recorder(Mutex<BTreeSet<&'static str>>);
 
 /// A decorator that overrides nothing.
-#[derive(Debug, Default)]
-struct Bare(Recorder);
+#[derive(Debug)]
+struct Over(Arc<dyn Backend>);
 
-impl decorator::Decorator for Bare {
+impl decorator::Decorator for Over {
     fn inner(&self) -> &dyn Backend {
-        &self.0
+        &*self.0
     }
 }
 
@@ -59,19 +60,13 @@ methods! {
         fn list(&KeyRange::prefix(b"a") => &KeyRange, &Scan::default() => &Scan)
             -> BoxStream<'static, Result<Page>> = stream::empty().boxed();
         fn pin() -> Option<Pin> = None;
-        fn portworx_lock("domain" => &str, "name" => &str, "id" => &str) -> Result<(Key, Bytes)> = Ok((Key::from("a"), Bytes::new()));
-        fn lock_delay() -> Option<Duration> = None;
-        fn lease_lag(Duration::ZERO => Duration) -> Duration = Duration::ZERO;
-        fn note_domain("domain" => &str) -> () = ();
-        fn recovery() -> Option<kvdb_core::backend::Recovery> = None;
-        fn replays_late() -> bool = false;
-        fn writes_at_once() -> Option<usize> = None;
+        fn facts() -> Facts = Facts::default();
+        fn extras() -> Extras<'_> = Extras::default();
         fn at_once() -> Option<&dyn AtOnce> = None;
         fn details() -> Vec<(&'static str, String)> = Vec::new();
     }
     async fn get(&Key::from("a") => &Key, &Read::default() => &Read) -> Fetched;
     async fn commit(&Batch::default() => &Batch) -> Outcome;
-    async fn commit_with_flags(&Batch::default() => &Batch, &BTreeMap::new() => &BTreeMap<Key, u64>) -> Outcome;
     async fn watch(&WatchSpec::new(KeyRange::prefix(b"a"), None, false) => &WatchSpec) -> Feed;
     async fn grant(Duration::ZERO => Duration) -> (LeaseId, Duration);
     async fn keep_alive(&LeaseId::Number(1) => &LeaseId) -> Duration;
@@ -81,10 +76,6 @@ methods! {
     async fn native_txn(&NativeTxn::default() => &NativeTxn) -> NativeReply;
     async fn get_together(&[] => &[Key]) -> Option<Vec<Fetched>>;
     async fn admin(&AdminRequest::Endpoints => &AdminRequest) -> AdminReply;
-    async fn delete_abandoned_lock(&Key::from("a") => &Key) -> bool;
-    async fn grant_with_delay(Duration::ZERO => Duration) -> (LeaseId, Duration);
-    async fn is_delayed(&Key::from("a") => &Key) -> bool;
-    async fn has_lost(Revision::ZERO => Revision) -> bool;
     async fn close() -> ();
 }
 
@@ -97,13 +88,16 @@ fn methods_of_backend() -> BTreeSet<&'static str> {
 }
 
 #[tokio::test]
-async fn a_decorator_forwards_every_method_but_the_shortcuts_of_locks() {
-    let bare = Bare::default();
-    call_all(&bare).await;
-    let mut forwarded = methods_of_backend();
-    // These would bypass the methods that a decorator overrides.
-    forwarded.remove("lock_queues");
-    assert_eq!(*bare.0.0.lock().unwrap(), forwarded);
+async fn a_decorator_forwards_every_method() {
+    let recorder = Arc::new(Recorder::default());
+    call_all(&Over(recorder.clone())).await;
+    assert_eq!(*recorder.0.lock().unwrap(), methods_of_backend());
+}
+
+#[tokio::test]
+async fn a_decorator_keeps_the_lock_delay() {
+    let consul = Over(Sim::like(Profile::Consul).backend("client"));
+    assert!(Backend::extras(&consul).lock_delay.is_some());
 }
 
 #[test]

@@ -84,7 +84,7 @@ pub(crate) async fn queued(ctx: &Ctx, name: &str) -> Proof<usize> {
 
 /// Returns the lock delay of a lock with this TTL.
 pub(crate) async fn delay(ctx: &Ctx, ttl: Duration) -> Proof<Duration> {
-    Ok(ctx.backend().await?.lock_delay().unwrap_or_default().min(ttl))
+    Ok(ctx.backend().await?.extras().lock_delay.map_or_default(|store| store.longest_delay()).min(ttl))
 }
 
 /// Returns the keys of a lock in the store.

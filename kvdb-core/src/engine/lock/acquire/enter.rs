@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use super::turn::Listed;
 use super::{Request, Waiter};
 use crate::backend::Enqueued;
+use crate::engine::core::Core;
 use crate::engine::deadline::Deadline;
 use crate::engine::keys::mismatched_reply;
 use crate::engine::lease::{SessionUse, delete_stray};
@@ -162,9 +163,9 @@ impl Request {
     }
 
     async fn commit(&self, batch: &Batch, deadline: &mut Deadline) -> Result<Entering> {
-        let backend = &self.locks.core.backend;
-        let Enqueued { outcome, names } = match backend.lock_queues() {
-            Some(queues) => deadline.write(|| queues.enqueue(batch, self.directory.prefix())).await?,
+        let Core { backend, outages, .. } = &*self.locks.core;
+        let Enqueued { outcome, names } = match backend.extras().lock_queues {
+            Some(queues) => deadline.write(|| outages.call(queues.enqueue(batch, self.directory.prefix()))).await?,
             None => Enqueued { outcome: deadline.write(|| backend.commit(batch)).await?, names: None },
         };
         match outcome {
@@ -233,7 +234,7 @@ impl Request {
         let Locks { core, leases, .. } = &*self.locks;
         leases.claims.forget(&attempt.keys.waiter);
         if let Some(stray) = core.fetch(&attempt.keys.waiter, deadline).await?.entry {
-            let batch = delete_stray(&stray, core.backend.lock_delay().is_some());
+            let batch = delete_stray(&stray, core.lock_delay().is_some());
             deadline.harmless(|| core.backend.commit(&batch)).await?;
         }
         let message = "the store has lost the last release of the lock; take the lock again";

@@ -106,7 +106,7 @@ impl Locks {
         let id = options.id.unwrap_or_else(|| self.core.random.holder_id());
         // Read the whole queue if the call doesn't wait, because its error names the holder, or if the store has
         // claims, which can be anywhere in the queue.
-        let reads_tail = !wait.is_zero() && self.core.backend.lock_delay().is_none();
+        let reads_tail = !wait.is_zero() && self.core.lock_delay().is_none();
         let request = Request {
             locks: Arc::clone(self),
             name: name.to_owned(),
@@ -117,7 +117,6 @@ impl Locks {
             ttl,
             delay: self
                 .core
-                .backend
                 .lock_delay()
                 .filter(|delay| !delay.is_zero() && !options.skips_delay && layout != LockLayout::Etcd),
             hold,

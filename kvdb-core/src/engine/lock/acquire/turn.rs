@@ -101,12 +101,12 @@ impl Request {
     /// the queue must be read anyway, because a blocker may leave its claim behind.
     fn looks_ahead(&self, waiter: &Waiter, blockers: &[Blockers]) -> bool {
         self.purpose == LockPurpose::Lock
-            && self.locks.core.backend.lock_delay().is_none()
+            && self.locks.core.lock_delay().is_none()
             && blockers.iter().all(|blockers| self.neighbour(waiter, blockers).is_none())
     }
 
     fn shortcuts(&self, waiter: &Waiter) -> Option<&dyn LockQueues> {
-        self.locks.core.backend.lock_queues().filter(|_| waiter.is_confirmed)
+        self.locks.core.backend.extras().lock_queues.filter(|_| waiter.is_confirmed)
     }
 
     fn neighbour(&self, waiter: &Waiter, blockers: &Blockers) -> Option<Neighbour> {
@@ -182,9 +182,8 @@ impl Request {
             }
         }
         if !unknown.is_empty() {
-            let queues = self.shortcuts(waiter)?;
-            entries
-                .extend(Deadline::new(self.timeout).one(queues.entries(&waiter.session.lease, &unknown)).await.ok()?);
+            let read = self.locks.core.outages.call(self.shortcuts(waiter)?.entries(&waiter.session.lease, &unknown));
+            entries.extend(Deadline::new(self.timeout).one(read).await.ok()?);
         }
         Some(Queue::new(&self.directory, entries, waiter.entry.created))
     }
@@ -216,6 +215,7 @@ impl Request {
     /// Returns what is left of a queue, if the store can tell that from the names alone.
     async fn remaining(&self, waiter: &Waiter, known: &Queue) -> Option<Queue> {
         let names = self.shortcuts(waiter)?.names(&waiter.session.lease, self.directory.prefix());
+        let names = self.locks.core.outages.call(names);
         let names: HashSet<Key> = Deadline::new(self.timeout).one(names).await.ok()?.into_iter().collect();
         let entries = known.waiters.iter().filter(|other| names.contains(&other.key)).cloned().collect();
         Some(Queue::new(&self.directory, entries, known.revision))
