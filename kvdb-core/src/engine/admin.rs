@@ -8,14 +8,12 @@ use crate::{AdminReply, AdminRequest, CallOptions, Capabilities, Error, Key, Res
 
 impl Core {
     pub(super) async fn compact(&self, before: Revision, options: CallOptions) -> Result<()> {
-        self.ensure_open()?;
         self.require(Capabilities::COMPACT)?;
         // Compaction is idempotent, so it is retried like a read if the outcome is unknown.
         self.deadline(options.timeout).read(|| self.backend.compact(before)).await
     }
 
     pub(super) async fn admin(&self, request: AdminRequest, options: CallOptions) -> Result<AdminReply> {
-        self.ensure_open()?;
         self.require(request.needs())?;
         let limit = match request {
             AdminRequest::Defragment { timeout, .. } if timeout.is_zero() => AdminRequest::DEFRAGMENT_TIMEOUT,

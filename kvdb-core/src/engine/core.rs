@@ -1,6 +1,5 @@
 //! The state that all parts of the engine share: the backend, the domain, and whether the handle is open.
 
-use std::convert::Infallible;
 use std::future::{Future, poll_fn};
 use std::ops::Bound;
 use std::pin::pin;
@@ -16,7 +15,7 @@ use super::deadline::Deadline;
 use super::domain::Domain;
 use super::job_ids::JobIds;
 use super::keys::RecentListings;
-use super::lifecycle::{Lifecycle, RuntimeEnd, Working};
+use super::lifecycle::{Lifecycle, RuntimeEnd};
 use super::lock::HeldGoKeys;
 use crate::backend::LockDelay;
 use crate::monitor::MonitorSlot;
@@ -43,7 +42,7 @@ pub(crate) struct Core {
     pub(crate) runtime: runtime::Handle,
     lifecycle: Arc<Lifecycle>,
     /// Dropping this sender ends the task that owns [`RuntimeEnd`].
-    _alive: Option<oneshot::Sender<Infallible>>,
+    _alive: Option<oneshot::Sender<!>>,
     /// The highest revision seen in any reply. [`crate::AtOnce`] replies are not tracked, because they cannot be lost.
     seen: AtomicU64,
     turns: Turns,
@@ -67,13 +66,6 @@ impl Core {
         timeout: Duration,
         runtime: runtime::Handle,
     ) -> Self {
-        let lifecycle = Arc::new(Lifecycle::default());
-        let end = RuntimeEnd(Arc::clone(&lifecycle));
-        let (alive, dropped) = oneshot::channel();
-        runtime.spawn(async move {
-            let _end = end;
-            let _: Result<Infallible, _> = dropped.await;
-        });
         Self {
             name,
             listings: (!backend.capabilities().contains(Capabilities::WATCH_RESUME)).then(RecentListings::default),
@@ -85,8 +77,8 @@ impl Core {
             password_file: None,
             timeout,
             runtime,
-            lifecycle,
-            _alive: Some(alive),
+            lifecycle: Arc::default(),
+            _alive: None,
             seen: AtomicU64::default(),
             turns: Turns::default(),
             monitor: Arc::default(),
@@ -96,28 +88,22 @@ impl Core {
         }
     }
 
+    /// Makes the shutdown of the runtime close the handle.
+    pub(crate) fn close_with_runtime(&mut self) {
+        let end = RuntimeEnd(Arc::clone(&self.lifecycle));
+        let (alive, dropped) = oneshot::channel();
+        self._alive = Some(alive);
+        self.runtime.spawn(async move {
+            let _end = end;
+            let _ = dropped.await;
+        });
+    }
+
     /// Returns a `Core` with the same domain for a backend that needs no runtime. Closing `self` doesn't close it.
     pub(crate) fn over(&self, backend: Arc<dyn Backend>) -> Self {
-        Self {
-            name: self.name,
-            listings: None,
-            held_go_keys: None,
-            backend,
-            outages: Arc::clone(&self.outages),
-            domain: self.domain.clone(),
-            compat: self.compat,
-            password_file: None,
-            timeout: self.timeout,
-            runtime: self.runtime.clone(),
-            lifecycle: Arc::default(),
-            _alive: None,
-            seen: AtomicU64::default(),
-            turns: Turns::default(),
-            monitor: Arc::default(),
-            clock: OnceLock::new(),
-            job_ids: JobIds::default(),
-            random: self.random.clone(),
-        }
+        let outages = Arc::clone(&self.outages);
+        let core = Self::new(self.name, backend, outages, self.domain.clone(), self.timeout, self.runtime.clone());
+        Self { listings: None, compat: self.compat, random: self.random.clone(), ..core }
     }
 
     pub(crate) fn info(&self) -> Info {
@@ -130,7 +116,7 @@ impl Core {
     }
 
     pub(crate) fn is_closed(&self) -> bool {
-        self.lifecycle.closed.is_set()
+        self.lifecycle.is_closed()
     }
 
     pub(crate) fn ensure_open(&self) -> Result<()> {
@@ -139,16 +125,16 @@ impl Core {
 
     /// Marks the handle as closed. Returns false if it was closed before.
     pub(crate) fn close(&self) -> bool {
-        self.lifecycle.closed.set()
+        self.lifecycle.close()
     }
 
     /// Resolves when the handle is closed.
     pub(crate) async fn until_closed(&self) {
-        self.lifecycle.closed.wait().await;
+        self.lifecycle.closed.cancelled().await;
     }
 
     /// Marks the application's work as running under a lock or a claim. `close` releases nothing until it has stopped.
-    pub(crate) fn begin_work(&self) -> Working<'_> {
+    pub(crate) fn begin_work(&self) -> impl Send + Sync {
         self.lifecycle.begin_work()
     }
 
@@ -156,7 +142,7 @@ impl Core {
         self.lifecycle.until_no_work().await;
     }
 
-    /// Runs a call in the handle's runtime, and adds the operation, key and backend to any error.
+    /// Runs a call in the handle's runtime if the handle is open, and adds the operation, key and backend to any error.
     pub(crate) async fn call<T>(
         &self,
         operation: Operation,
@@ -164,7 +150,9 @@ impl Core {
         timeout: Option<Duration>,
         verb: impl Future<Output = Result<T>>,
     ) -> Result<T> {
-        self.within_for(operation, timeout, verb).await.map_err(|error| self.explain(operation, key, error))
+        let explain = |error| self.explain(operation, key, error);
+        self.ensure_open().map_err(explain)?;
+        self.within_for(operation, timeout, verb).await.map_err(explain)
     }
 
     /// Same as [`Core::within_for`], for a read with the default timeout.
@@ -185,7 +173,8 @@ impl Core {
         future: impl Future<Output = Result<T>>,
     ) -> Result<T> {
         let mut idle = pin!(self.until_idle(timeout));
-        let (mut future, mut begun) = (pin!(future), false);
+        let mut future = pin!(future);
+        let mut begun = false;
         poll_fn(|context| {
             // Every call has a timer, and a runtime wakes all its timers on shutdown, so this check is always reached.
             let Some(_polling) = self.lifecycle.begin_poll() else {
@@ -319,26 +308,20 @@ pub(crate) fn closed_error() -> Error {
 }
 
 fn check_key_size(key: &Key, limits: &Limits) -> Result<()> {
-    let limit = limits.key_bytes;
-    if key.len() > limit {
-        return Err(Error::new(
-            ErrorKind::TooLarge { limit },
-            format!("the key has {} bytes with its domain, the store takes {limit}", key.len()),
-        ));
-    }
-    Ok(())
+    check_size("the key", key.len(), "bytes with its domain", limits.key_bytes)
 }
 
 pub(super) fn check_put_size(key: &Key, value: &Bytes, limits: &Limits) -> Result<()> {
     check_key_size(key, limits)?;
-    let refuse = |what: &str, size: usize, limit: usize| {
-        Err(Error::new(ErrorKind::TooLarge { limit }, format!("{what} has {size} bytes, the store takes {limit}")))
-    };
-    if value.len() > limits.value_bytes {
-        return refuse("the value", value.len(), limits.value_bytes);
-    }
-    if key.len() + value.len() > limits.batch_bytes {
-        return refuse("the write", key.len() + value.len(), limits.batch_bytes);
+    check_size("the value", value.len(), "bytes", limits.value_bytes)?;
+    check_size("the write", key.len() + value.len(), "bytes", limits.batch_bytes)
+}
+
+/// Fails with `TooLarge` if `subject` has more than `limit` of `unit`.
+pub(super) fn check_size(subject: &str, size: usize, unit: &str, limit: usize) -> Result<()> {
+    if size > limit {
+        let message = format!("{subject} has {size} {unit}, the store takes {limit}");
+        return Err(Error::new(ErrorKind::TooLarge { limit }, message));
     }
     Ok(())
 }

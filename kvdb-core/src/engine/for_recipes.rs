@@ -20,7 +20,6 @@ pub(crate) use super::domain::{check_key, relative_range};
 pub use super::job_ids::{is_claim, is_hex, is_job_id, microseconds, unix_microseconds};
 pub use super::keys::{DirectoryPage, DirectoryScan, KeySpan, ScannedDirectory};
 pub use super::lease::{BeforeWrite, HeldKey};
-use super::lifecycle::Working;
 pub use super::lock::{ChangedLocks, ToTheEnd, is_lock_key};
 use crate::backend::Recovery;
 use crate::monitor::MonitorSlot;
@@ -107,7 +106,7 @@ impl Engine {
 
     /// Keeps `close` from releasing any lock or job until the result is dropped.
     #[doc(hidden)]
-    pub fn begin_work(&self) -> Working<'_> {
+    pub fn begin_work(&self) -> impl Send + Sync {
         self.core.begin_work()
     }
 

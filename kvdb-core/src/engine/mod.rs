@@ -1,11 +1,11 @@
 //! The engine: the trait [`Kvdb`], and its one implementation over any [`Backend`].
 //!
 //! Each part owns its state and builds on the parts before it. The exceptions are `keys::scan` and `lease::strays`, which use
-//! `lock` to recognize the keys of waiters and their claims.
+//! `lock` to recognize the keys of waiters and their reservations.
 //!
 //! 1. `core`: the backend, the domain, and whether the handle is open (`lifecycle`). `deadline` handles timeouts and retries,
 //!    `retries` counts the retries, `slot` lets calls share a request, and `idle` detects a runtime that is not being
-//!    driven. `domain` converts between users' keys and absolute keys, and `latch` is a flag that tasks can wait for.
+//!    driven. `domain` converts between users' keys and absolute keys.
 //! 2. `keys`: reads and writes. **`keys::settle` handles lost replies; on Consul, the backend's `commit.rs` does so
 //!    first.**
 //! 3. `feed`: watches. **`feed::resume` continues a watch after a broken connection.**
@@ -39,7 +39,6 @@ mod idle;
 mod job_ids;
 mod keys;
 mod kvdb;
-mod latch;
 mod lease;
 mod lifecycle;
 mod lock;
@@ -123,6 +122,7 @@ impl Engine {
             store.note_domain(domain.name());
         }
         let mut core = Core::new(name, backend, outages, domain, common.timeout, runtime);
+        core.close_with_runtime();
         core.compat = common.compat;
         core.held_go_keys = implies_go_locks.then(HeldGoKeys::default);
         core.password_file = options.password_file().map(Into::into);

@@ -102,7 +102,10 @@ impl Kvdb for Engine {
     }
 
     async fn unlock_opts(&self, guard: &LockGuard, options: CallOptions) -> Result<()> {
-        self.core.call(Operation::Unlock, guard.name(), options.timeout, self.locks.unlock(guard, options)).await
+        // A release also succeeds on a closed handle, which has released the lock.
+        let released =
+            self.core.within_for(Operation::Unlock, options.timeout, self.locks.unlock(guard, options)).await;
+        released.map_err(|error| self.core.explain(Operation::Unlock, guard.name(), error))
     }
 
     async fn lock_holder_opts(&self, name: &str, options: CallOptions) -> Result<Option<LockHolder>> {

@@ -64,23 +64,20 @@ impl Future for GetCall<'_> {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let this = &mut *self;
-        let (core, name) = (this.core, this.name);
-        let result = match &mut this.slow {
-            Some(slow) => ready!(slow.as_mut().poll(context)),
+        let Self { core, name, .. } = *this;
+        let explain = |error| core.explain(Operation::Get, name, error);
+        let slow = match &mut this.slow {
+            Some(slow) => slow,
             None => {
                 ready!(budget(context));
-                match this.at_once() {
-                    Some(result) => result,
-                    None => {
-                        let options = std::mem::take(&mut this.options);
-                        let get = core.within_for(Operation::Get, options.timeout, core.get(name, options));
-                        let slow = this.slow.insert(Box::pin(get));
-                        ready!(slow.as_mut().poll(context))
-                    }
+                if let Some(result) = this.at_once() {
+                    return Poll::Ready(result.map_err(explain));
                 }
+                let options = std::mem::take(&mut this.options);
+                this.slow.insert(Box::pin(core.within_for(Operation::Get, options.timeout, core.get(name, options))))
             }
         };
-        Poll::Ready(result.map_err(|error| core.explain(Operation::Get, name, error)))
+        slow.as_mut().poll(context).map_err(explain)
     }
 }
 
@@ -138,7 +135,7 @@ impl Future for PutCall<'_> {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let this = &mut *self;
-        let (core, name, operation) = (this.core, this.name, this.operation);
+        let Self { core, name, operation, .. } = *this;
         let slow = match &mut this.slow {
             Some(slow) => slow,
             None => {
@@ -146,11 +143,11 @@ impl Future for PutCall<'_> {
                 if let Some(pair) = this.at_once() {
                     return Poll::Ready(Ok(pair));
                 }
-                let (value, options) = (std::mem::take(&mut this.value), std::mem::take(&mut this.options));
+                let value = std::mem::take(&mut this.value);
+                let options = std::mem::take(&mut this.options);
                 this.slow.insert(Box::pin(core.within_for(operation, options.timeout, core.put(name, value, options))))
             }
         };
-        let result = ready!(slow.as_mut().poll(context));
-        Poll::Ready(result.map_err(|error| core.explain(operation, name, error)))
+        slow.as_mut().poll(context).map_err(|error| core.explain(operation, name, error))
     }
 }

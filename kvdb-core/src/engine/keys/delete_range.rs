@@ -25,7 +25,6 @@ impl Core {
     /// A handle whose domain lies inside the range may acquire a lock after we list the reserved directories but before
     /// we delete. That lock is lost: its holder is notified, and its fence rejects writes.
     pub(crate) async fn delete_range(self: &Arc<Self>, target: Target<'_>, options: DeleteOptions) -> Result<Deleted> {
-        self.ensure_open()?;
         if !options.when.is_none() {
             return Err(Error::invalid("conditions are for a single key; guard a directory by a fence"));
         }

@@ -181,13 +181,24 @@ impl Core {
 
     /// Lists the whole range as it is now.
     pub(crate) async fn present(self: &Arc<Self>, range: &KeyRange, page: Deadline) -> Result<(Vec<Entry>, Revision)> {
-        let mut pages = self.raw_pages(range, &Scan::default(), page);
-        let (mut present, mut revision) = (Vec::new(), Revision::ZERO);
+        self.entries(range, &Scan::default(), page).await
+    }
+
+    /// Returns the entries of all pages of a scan, and their revision.
+    pub(crate) async fn entries(
+        self: &Arc<Self>,
+        range: &KeyRange,
+        scan: &Scan,
+        page: Deadline,
+    ) -> Result<(Vec<Entry>, Revision)> {
+        let mut pages = self.raw_pages(range, scan, page);
+        let mut entries = Vec::new();
+        let mut revision = Revision::ZERO;
         while let Some(page) = pages.next().await.transpose()? {
-            present.extend(page.entries);
+            entries.extend(page.entries);
             revision = page.revision;
         }
-        Ok((present, revision))
+        Ok((entries, revision))
     }
 
     fn user_page(&self, page: Page, scan: &Scan, count_only: bool) -> ListPage {

@@ -2,7 +2,7 @@
 //! round trip, even if the write is rejected.
 
 use super::condition::check;
-use super::write::{Applied, Attempt, KeyWrite, Request, fence_holds, mismatched_reply};
+use super::write::{Applied, Attempt, KeyWrite, WriteRequest, fence_holds, mismatched_reply};
 use crate::engine::core::Core;
 use crate::{
     Capabilities, Comparison, Error, Fence, Guard, Key, KeyRange, NativeCompare, NativeOp, NativeReply, NativeResult,
@@ -28,8 +28,13 @@ impl Core {
         fits.then(|| {
             let then = vec![NativeOp::Write(write.op.clone())];
             let skips_recovery_delay = write.skips_recovery_delay;
-            let request =
-                Request::Txn(NativeTxn { compares, then, otherwise, skips_recovery_delay, ..NativeTxn::default() });
+            let request = WriteRequest::Txn(NativeTxn {
+                compares,
+                then,
+                otherwise,
+                skips_recovery_delay,
+                ..NativeTxn::default()
+            });
             Attempt { request, guard: None, cancel, read: None }
         })
     }

@@ -73,7 +73,6 @@ impl Engine {
         let core = &self.core;
         let count = |range| NativeOp::List { range, scan: Scan { count_only: true, ..Scan::default() } };
         let scanning = async {
-            core.ensure_open()?;
             core.require(Capabilities::NATIVE_TXN)?;
             let mut txn = NativeTxn::default();
             // `after` can be any stored name, even one with slashes that the handle would trim.
@@ -127,7 +126,7 @@ impl Engine {
             Ok(DirectoryScan { pages, lock_waiters, span_keys })
         };
         let name = directories.first().map_or("", |directory| &directory.prefix);
-        core.within(scanning).await.map_err(|error| core.explain(Operation::List, name, error))
+        core.call(Operation::List, name, None, scanning).await
     }
 
     /// Returns the pairs in `start..end`, or only the first one if they all have leases.
@@ -138,7 +137,6 @@ impl Engine {
     pub async fn list_unless_leased(&self, start: &str, end: &str) -> Result<Vec<KvPair>> {
         let core = &self.core;
         let list = async {
-            core.ensure_open()?;
             core.require(Capabilities::NATIVE_TXN)?;
             let range = core.target_range(Target::Range(Bound::Included(start), Bound::Excluded(end)))?;
             let then = vec![NativeOp::List { range: range.clone(), scan: Scan { limit: Some(1), ..Scan::default() } }];
@@ -151,6 +149,6 @@ impl Engine {
                 _ => Ok(Vec::new()),
             }
         };
-        core.within(list).await.map_err(|error| core.explain(Operation::List, start, error))
+        core.call(Operation::List, start, None, list).await
     }
 }

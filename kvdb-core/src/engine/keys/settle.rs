@@ -19,7 +19,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 
 use super::condition::check;
-use super::write::{Applied, Attempt, KeyWrite, Request, unchanged};
+use super::write::{Applied, Attempt, KeyWrite, WriteRequest, unchanged};
 use crate::engine::core::Core;
 use crate::engine::deadline::Deadline;
 use crate::{
@@ -72,7 +72,7 @@ impl Core {
         error: Error,
         deadline: &mut Deadline,
     ) -> Result<Settled> {
-        let is_native = matches!(attempt.request, Request::Txn(_));
+        let is_native = matches!(attempt.request, WriteRequest::Txn(_));
         let can_settle = is_native || matches!(attempt.guard, Some(Guard::Absent(_) | Guard::Unchanged(..)));
         // After a timeout no time is left.
         if !can_settle || *error.kind() == ErrorKind::Timeout {

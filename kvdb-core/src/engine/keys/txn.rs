@@ -7,20 +7,19 @@ use super::native::{compare_bytes, equal, lost_fence};
 use super::read::action_of;
 use super::txn_spans::{check_deleted_spans, count_deleted};
 use super::write::mismatched_reply;
-use crate::engine::core::Core;
+use crate::engine::core::{Core, check_size};
 use crate::engine::deadline::Deadline;
 use crate::types::Note;
 use crate::{
-    CallOptions, Capabilities, Compare, Comparison, Error, ErrorKind, Fence, Key, KeyRange, KvAction, LeaseId,
-    NativeCompare, NativeOp, NativeReply, NativeResult, NativeSubject, NativeTxn, Op, OpResult, Result, Revision, Txn,
-    TxnOp, TxnReply, TxnResult,
+    CallOptions, Capabilities, Compare, Comparison, Error, Fence, Key, KeyRange, KvAction, LeaseId, NativeCompare,
+    NativeOp, NativeReply, NativeResult, NativeSubject, NativeTxn, Op, OpResult, Result, Revision, Txn, TxnOp,
+    TxnReply, TxnResult,
 };
 
 impl Core {
     /// Runs a transaction without TTLs. One with TTLs goes through [`crate::engine::lease::Leases::txn`], which grants its
     /// leases.
     pub(crate) async fn txn(&self, txn: Txn, options: CallOptions) -> Result<TxnReply> {
-        self.ensure_open()?;
         self.txn_with_leases(txn, &HashMap::new(), &mut self.deadline(options.timeout)).await
     }
 
@@ -148,18 +147,8 @@ impl Core {
             bytes += key.len() + value.len();
             lowered.push(NativeOp::Write(Op::Put { key, value, lease: None, previous: false }));
         }
-        let too_large = |what: &str, size: usize, limit: usize| {
-            Err(Error::new(
-                ErrorKind::TooLarge { limit },
-                format!("the transaction has {size} {what}, the store takes {limit}"),
-            ))
-        };
-        if lowered.len() + compares.len() > limits.batch_ops {
-            return too_large("compares and operations", lowered.len() + compares.len(), limits.batch_ops);
-        }
-        if bytes > limits.batch_bytes {
-            return too_large("bytes", bytes, limits.batch_bytes);
-        }
+        check_size("the transaction", lowered.len() + compares.len(), "compares and operations", limits.batch_ops)?;
+        check_size("the transaction", bytes, "bytes", limits.batch_bytes)?;
         if attached.len() > limits.leases_per_batch {
             return Err(Error::invalid(format!(
                 "the transaction attaches keys to {} leases, the store allows at most {}",

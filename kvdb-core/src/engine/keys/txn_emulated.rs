@@ -6,11 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::FutureExt as _;
 
 use super::write::{fence_holds, mismatched_reply, unchanged};
-use crate::engine::core::{Core, key_inside};
+use crate::engine::core::{Core, check_size, key_inside};
 use crate::engine::deadline::Deadline;
 use crate::{
-    Batch, Capabilities, Entry, Error, ErrorKind, Fence, Guard, Key, KeyRange, NativeOp, NativeReply, NativeResult,
-    NativeTxn, Op, OpResult, Outcome, Result, Retry, Revision, Target,
+    Batch, Capabilities, Entry, Error, ErrorKind, Fence, Guard, Key, NativeOp, NativeReply, NativeResult, NativeTxn,
+    Op, OpResult, Outcome, Result, Retry, Revision, Target,
 };
 
 /// The entries that were read for a transaction.
@@ -42,15 +42,15 @@ impl Core {
         let mut blind = without_reads(txn, fence);
         let mut unknown: Option<(Error, Batch)> = None;
         loop {
-            let (guessed, view) = match blind.take() {
-                Some(choice) => (Some(choice), View::default()),
-                None => match self.view(txn, fence, deadline).await {
-                    Ok(view) => (None, view),
-                    Err(error) => return Err(unknown.map_or(error, |(unknown, _)| unknown)),
-                },
+            let is_blind = blind.is_some();
+            let view = match is_blind {
+                true => View::default(),
+                false => self
+                    .view(txn, fence, deadline)
+                    .await
+                    .map_err(|error| unknown.take().map_or(error, |(unknown, _)| unknown))?,
             };
-            let first = guessed.is_some();
-            let choice = guessed.unwrap_or_else(|| choose(txn, fence, &view));
+            let choice = blind.take().unwrap_or_else(|| choose(txn, fence, &view));
             // An identical batch is applied at most once. If the batch differs, a key has been written since, perhaps
             // by the first attempt, so we must not also run the other branch.
             if let Some((error, _)) = unknown.take_if(|(_, sent)| *sent != choice.batch) {
@@ -60,11 +60,8 @@ impl Core {
             if view.consistent && !writes {
                 return choice.reply(view.revision, Vec::new(), view.found);
             }
-            let (size, limit) = (choice.batch.guards.len() + choice.batch.ops.len(), self.backend.limits().batch_ops);
-            if size > limit {
-                let message = format!("the transaction has {size} reads and writes, the store takes {limit}");
-                return Err(Error::new(ErrorKind::TooLarge { limit }, message));
-            }
+            let size = choice.batch.guards.len() + choice.batch.ops.len();
+            check_size("the transaction", size, "reads and writes", self.backend.limits().batch_ops)?;
             // A batch without writes only checks that the entries have not changed. It can be retried.
             let commit = || match self.backend.extras().key_flags.filter(|_| !flags.is_empty()) {
                 Some(store) => self.outages.call(store.commit_with_flags(&choice.batch, flags)).boxed(),
@@ -81,7 +78,7 @@ impl Core {
                         return Err(error);
                     }
                     // An attempt without reads needs no backoff. The next attempt finds out which condition failed.
-                    if !first {
+                    if !is_blind {
                         let contention = "others kept writing its keys; try again later";
                         deadline.pause(Error::new(ErrorKind::Contention, contention)).await?;
                     }
@@ -108,7 +105,7 @@ impl Core {
             fence_holds(fence, self.entry(&fence.key, &mut view, deadline).await?)?;
         }
         for compare in &txn.compares {
-            let key = single(&compare.range)?;
+            let key = compare.range.as_single().ok_or_else(mismatched_reply)?;
             if !compare.holds(self.entry(key, &mut view, deadline).await?) {
                 view.failed = Some(key.clone());
                 break;
@@ -245,10 +242,6 @@ impl Choice<'_> {
         let results = self.branch.iter().map(result).collect::<Result<_>>()?;
         Ok(NativeReply { succeeded: self.succeeded, revision, results })
     }
-}
-
-fn single(range: &KeyRange) -> Result<&Key> {
-    range.as_single().ok_or_else(mismatched_reply)
 }
 
 fn read_key(op: &NativeOp) -> Option<&Key> {

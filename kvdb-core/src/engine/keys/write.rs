@@ -30,7 +30,7 @@ pub(super) struct KeyWrite<'a> {
 pub(super) type Applied = (Revision, OpResult);
 
 pub(super) struct Attempt {
-    pub(super) request: Request,
+    pub(super) request: WriteRequest,
     /// The guard of the key; `None` if there is none, or if the store checks the conditions itself.
     pub(super) guard: Option<Guard>,
     /// The attempt fails while this key exists, see [`super::settle`].
@@ -39,18 +39,10 @@ pub(super) struct Attempt {
     pub(super) read: Option<Entry>,
 }
 
-pub(super) enum Request {
+pub(super) enum WriteRequest {
     Batch(Batch),
     /// Conditions that no single guard expresses, on a store that checks them itself.
     Txn(NativeTxn),
-}
-
-#[expect(clippy::large_enum_variant, reason = "lives for one call, and most are of the largest variant")]
-enum Attempted {
-    Applied(Applied),
-    Conflict,
-    Unknown(Error),
-    Failed(Error),
 }
 
 impl Core {
@@ -85,7 +77,6 @@ impl Core {
     }
 
     pub(crate) async fn delete(&self, name: &str, options: DeleteOptions) -> Result<Deleted> {
-        self.ensure_open()?;
         let key = self.domain.key(name)?;
         self.check_key_size(&key)?;
         if options.when.exists == Some(false) {
@@ -120,23 +111,24 @@ impl Core {
         let before = self.last_seen();
         let mut unknown: Option<Unknown> = None;
         loop {
-            let attempt = match self.prepare(&plan, &write, unknown.is_none(), deadline).await {
-                Ok(attempt) => attempt,
-                Err(error) => return Err(Unknown::or(unknown, error)),
-            };
+            let attempt = self.prepare(&plan, &write, unknown.is_none(), deadline).await;
+            let attempt = attempt.map_err(|error| Unknown::or(unknown.take(), error))?;
             // Two attempts exclude each other only if they have the same guard. A different guard means that the key
             // has been written since, possibly by our first attempt.
             if let Some(unknown) = unknown.take_if(|unknown| Some(&unknown.guard) != attempt.guard.as_ref()) {
                 return Err(unknown.error);
             }
             match self.attempt(&write, &attempt, deadline).await {
-                Attempted::Applied(applied) => return Ok(applied),
-                Attempted::Failed(error) => return Err(Unknown::or(unknown, error)),
-                Attempted::Conflict => {
-                    let now = match self.fetch(write.key, deadline).await {
-                        Ok(now) => now.entry,
-                        Err(error) => return Err(Unknown::or(unknown, error)),
-                    };
+                Ok(Some(applied)) => {
+                    self.saw(applied.0);
+                    return Ok(applied);
+                }
+                Ok(None) => {
+                    let now = self
+                        .fetch(write.key, deadline)
+                        .await
+                        .map_err(|error| Unknown::or(unknown.take(), error))?
+                        .entry;
                     if let Some(applied) = write.proof(&attempt, now.as_ref()) {
                         return Ok(applied);
                     }
@@ -149,9 +141,10 @@ impl Core {
                     let contention = Error::new(ErrorKind::Contention, "others kept writing the key; try again later");
                     deadline.pause(contention).await?;
                 }
+                Err(error) if error.retry() != Retry::Ambiguous => return Err(Unknown::or(unknown, error)),
                 // A full store would refuse the next attempt too.
-                Attempted::Unknown(error) if error == ErrorKind::StorageFull => return Err(error),
-                Attempted::Unknown(error) => match self.settle(&write, &attempt, before, error, deadline).await? {
+                Err(error) if error == ErrorKind::StorageFull => return Err(error),
+                Err(error) => match self.settle(&write, &attempt, before, error, deadline).await? {
                     Settled::Applied(applied) => return Ok(applied),
                     Settled::Again(again) => {
                         deadline.pause(again.error.duplicate()).await?;
@@ -170,7 +163,8 @@ impl Core {
         is_first: bool,
         deadline: &mut Deadline,
     ) -> Result<Attempt> {
-        let (mut guard, mut read) = (plan.guard(write.key), None);
+        let mut guard = plan.guard(write.key);
+        let mut read = None;
         if matches!(plan, Plan::Examine) {
             if let Some(attempt) = is_first.then(|| self.native_attempt(write)).flatten() {
                 return Ok(attempt);
@@ -182,31 +176,26 @@ impl Core {
         let cancel = matches!(guard, Some(Guard::Absent(_))).then(|| self.cancel_key(write)).flatten();
         let guards = guard.iter().cloned().chain(Fence::guards(write.fence)).chain(cancel.clone().map(Guard::Absent));
         let batch = Batch { guards: guards.collect(), ops: vec![write.op.clone()] };
-        Ok(Attempt { request: Request::Batch(batch), guard, cancel, read })
+        Ok(Attempt { request: WriteRequest::Batch(batch), guard, cancel, read })
     }
 
-    async fn attempt(&self, write: &KeyWrite<'_>, attempt: &Attempt, deadline: &mut Deadline) -> Attempted {
-        let result = match &attempt.request {
-            Request::Batch(batch) => match deadline.write(|| self.commit(write, batch)).await {
-                Ok(Outcome::Conflict) => return Attempted::Conflict,
-                Ok(Outcome::Committed { revision, results }) => {
-                    let result = results.into_iter().next().ok_or_else(mismatched_reply);
-                    result.map(|result| (revision, result))
+    /// Returns `None` if a guard has failed.
+    async fn attempt(
+        &self,
+        write: &KeyWrite<'_>,
+        attempt: &Attempt,
+        deadline: &mut Deadline,
+    ) -> Result<Option<Applied>> {
+        match &attempt.request {
+            WriteRequest::Batch(batch) => match deadline.write(|| self.commit(write, batch)).await? {
+                Outcome::Conflict => Ok(None),
+                Outcome::Committed { revision, results } => {
+                    Ok(Some((revision, results.into_iter().next().ok_or_else(mismatched_reply)?)))
                 }
-                Err(error) => Err(error),
             },
-            Request::Txn(txn) => {
-                let reply = deadline.write(|| self.backend.native_txn(txn)).await;
-                reply.and_then(|reply| write.native_result(reply))
+            WriteRequest::Txn(txn) => {
+                write.native_result(deadline.write(|| self.backend.native_txn(txn)).await?).map(Some)
             }
-        };
-        match result {
-            Ok((revision, result)) => {
-                self.saw(revision);
-                Attempted::Applied((revision, result))
-            }
-            Err(error) if error.retry() == Retry::Ambiguous => Attempted::Unknown(error),
-            Err(error) => Attempted::Failed(error),
         }
     }
 

@@ -8,8 +8,8 @@ use futures_util::stream::FuturesUnordered;
 use tokio::runtime;
 use tokio::sync::{mpsc, watch};
 
-use super::claims::Claims;
 use super::replaced::TtlLease;
+use super::reservations::Reservations;
 use crate::backend::Backoff;
 use crate::engine::deadline::Deadline;
 use crate::{Backend, Batch, ErrorKind, Key, LeaseId};
@@ -24,7 +24,7 @@ enum Job {
     Revoke(LeaseId),
     /// Attempted only once, because the lease has no keys and expires anyway.
     RevokeIfUnused(TtlLease),
-    DeleteClaim(Key),
+    DeleteReservation(Key),
 }
 
 /// Sends jobs to the cleanup task. Sending never blocks or fails, even on a thread without a runtime. If the runtime
@@ -38,9 +38,9 @@ pub(crate) struct Cleanup {
 
 impl Cleanup {
     /// Starts the task. It ends when `self` is dropped and every job is done or had its last attempt.
-    pub(super) fn start(runtime: &runtime::Handle, backend: Arc<dyn Backend>, claims: Arc<Claims>) -> Self {
+    pub(super) fn start(runtime: &runtime::Handle, backend: Arc<dyn Backend>, reservations: Arc<Reservations>) -> Self {
         let (jobs, queue) = mpsc::unbounded_channel();
-        runtime.spawn(work(backend, claims, queue));
+        runtime.spawn(work(backend, reservations, queue));
         Self { jobs, open: watch::Sender::new(()) }
     }
 
@@ -59,9 +59,9 @@ impl Cleanup {
         self.send(Job::Commit(batch));
     }
 
-    /// Deletes a waiter and its claim, if it has one.
-    pub(crate) fn delete_claim(&self, waiter: Key) {
-        self.send(Job::DeleteClaim(waiter));
+    /// Deletes a waiter and its reservation, if it has one.
+    pub(crate) fn delete_reservation(&self, waiter: Key) {
+        self.send(Job::DeleteReservation(waiter));
     }
 
     /// Revokes a lease that a later write has replaced, unless it is still in use.
@@ -77,7 +77,7 @@ impl Cleanup {
 
 async fn work(
     backend: Arc<dyn Backend>,
-    claims: Arc<Claims>,
+    reservations: Arc<Reservations>,
     mut queue: mpsc::UnboundedReceiver<(Job, watch::Receiver<()>)>,
 ) {
     let mut jobs = FuturesUnordered::new();
@@ -86,7 +86,7 @@ async fn work(
             biased;
             Some(()) = jobs.next() => {}
             job = queue.recv() => match job {
-                Some(job) => jobs.push(until_done(Arc::clone(&backend), &claims, job)),
+                Some(job) => jobs.push(until_done(Arc::clone(&backend), &reservations, job)),
                 None => break,
             },
         }
@@ -95,18 +95,18 @@ async fn work(
     let _ = tokio::time::timeout(ATTEMPT, jobs.collect::<()>()).await;
 }
 
-async fn until_done(backend: Arc<dyn Backend>, claims: &Claims, (job, _open): (Job, watch::Receiver<()>)) {
+async fn until_done(backend: Arc<dyn Backend>, reservations: &Reservations, (job, _open): (Job, watch::Receiver<()>)) {
     let mut backoff = Backoff::new();
     loop {
         let mut deadline = Deadline::new(ATTEMPT);
         let result = match &job {
             Job::Commit(batch) => deadline.write(|| backend.commit(batch)).await.map(drop),
-            Job::Revoke(lease) => deadline.write(|| claims.revoke(&*backend, lease)).await,
+            Job::Revoke(lease) => deadline.write(|| reservations.revoke(&*backend, lease)).await,
             Job::RevokeIfUnused(lease) => {
                 let _ = deadline.one(lease.revoke_if_unused(&*backend)).await;
                 return;
             }
-            Job::DeleteClaim(waiter) => deadline.write(|| claims.delete(&*backend, waiter)).await,
+            Job::DeleteReservation(waiter) => deadline.write(|| reservations.delete(&*backend, waiter)).await,
         };
         let Err(error) = result else { return };
         match error.kind() {

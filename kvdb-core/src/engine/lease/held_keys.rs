@@ -14,9 +14,9 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
+use tokio_util::sync::CancellationToken;
 
 use crate::engine::deadline::{Deadline, later, later_than};
-use crate::engine::latch::Latch;
 use crate::{Backend, Key, LeaseId, Read, Result, Revision};
 
 /// The key of a lock's waiter, or the claim of a job. It is not checked on a store without a recovery delay.
@@ -41,7 +41,7 @@ struct Checked {
     epoch: AtomicU64,
     /// `None` once the key can be trusted for as long as its lease. Never locked across an await.
     young: Mutex<Option<Young>>,
-    lost: Latch,
+    lost: CancellationToken,
 }
 
 /// The limited trust in a key that a failover may still lose.
@@ -86,7 +86,7 @@ impl HeldKey {
 
     /// Returns whether the store has lost the key, or its trust has run out.
     pub fn is_lost(&self) -> bool {
-        self.0.as_ref().is_some_and(|checked| checked.lost.is_set() || checked.has_lapsed())
+        self.0.as_ref().is_some_and(|checked| checked.lost.is_cancelled() || checked.has_lapsed())
     }
 
     /// Resolves when the key is lost.
@@ -95,14 +95,14 @@ impl HeldKey {
         while let Some(end) = checked.trusted_until() {
             tokio::select! {
                 biased;
-                () = checked.lost.wait() => return,
+                () = checked.lost.cancelled() => return,
                 () = sleep_until(end) => {}
             }
             if checked.has_lapsed() {
                 return;
             }
         }
-        checked.lost.wait().await;
+        checked.lost.cancelled().await;
     }
 }
 
@@ -121,11 +121,8 @@ impl HeldKeys {
     /// Returns how long a keep-alive of a lease with this TTL can be trusted.
     pub(crate) fn validity(&self, ttl: Duration) -> Duration {
         let ttl = ttl.saturating_sub(self.backend.extras().lease_lag.map_or_default(|store| store.lease_lag(ttl)));
-        self.backend
-            .facts()
-            .recovery
-            .filter(|recovery| recovery.durable_after.is_none())
-            .map_or(ttl, |recovery| ttl.min(recovery.delay))
+        let recovery = self.backend.facts().recovery.filter(|recovery| recovery.durable_after.is_none());
+        recovery.map_or(ttl, |recovery| ttl.min(recovery.delay))
     }
 
     /// Returns how long a keep-alive protects a new key, if it protects the key's lease for `validity`.
@@ -173,7 +170,7 @@ impl HeldKeys {
             written,
             epoch: AtomicU64::new(before.epoch),
             young: Mutex::default(),
-            lost: Latch::default(),
+            lost: CancellationToken::new(),
         };
         let mut seen = before.at;
         if let Some(age) = recovery.durable_after.filter(|_| self.first_validity(before.ttl) < before.ttl) {
@@ -193,7 +190,7 @@ impl HeldKeys {
             keys.push(Arc::downgrade(&checked));
         }
         if checked.epoch.load(Ordering::Acquire) < self.epoch() && self.confirm(&checked, timeout).await.is_err() {
-            checked.lost.set();
+            checked.lost.cancel();
         }
         HeldKey(Some(checked))
     }
@@ -227,7 +224,7 @@ impl HeldKeys {
         let found = self.backend.get(&checked.key, &Read::default()).await?.entry;
         // Compare revisions, because an earlier holder's key may have reappeared under the same name.
         if found.is_none_or(|entry| entry.modified != checked.written) {
-            checked.lost.set();
+            checked.lost.cancel();
         }
         checked.epoch.fetch_max(epoch, Ordering::AcqRel);
         Ok(())

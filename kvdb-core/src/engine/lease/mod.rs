@@ -14,32 +14,31 @@ use super::core::{Core, closed_error};
 use super::deadline::{Deadline, later};
 use crate::{CallOptions, Capabilities, Error, ErrorKind, Key, Lease, LeaseId, LeaseInfo, Limits, Result, key_text};
 
-mod claims;
 mod cleanup;
 mod held_keys;
 mod replaced;
+mod reservations;
 mod session;
 mod strays;
 mod ttl;
 
-use claims::Claims;
 use cleanup::Cleanup;
-pub use held_keys::BeforeWrite;
-pub use held_keys::HeldKey;
 use held_keys::HeldKeys;
+pub use held_keys::{BeforeWrite, HeldKey};
 use replaced::TtlLeases;
+use reservations::Reservations;
 pub(crate) use session::{LeaseSession, SessionUse};
 use session::{Sessions, renew, until_due};
 pub(crate) use strays::delete_stray;
 
-/// How long a call tries to delete a lost lock's key and claim. The store is often unreachable after a loss.
+/// How long a call tries to delete a lost lock's key and reservation. The store is often unreachable after a loss.
 pub(crate) const AFTER_LOSS: Duration = Duration::from_secs(1);
 
 /// The leases of a handle.
 pub(crate) struct Leases {
     pub(crate) core: Arc<Core>,
     pub(crate) cleanup: Cleanup,
-    pub(crate) claims: Arc<Claims>,
+    pub(crate) reservations: Arc<Reservations>,
     pub(crate) held_keys: Arc<HeldKeys>,
     sessions: Sessions,
     granted: Granted,
@@ -81,8 +80,7 @@ impl Granted {
     }
 
     fn drain(&self) -> Vec<LeaseId> {
-        let mut granted = self.0.lock();
-        let mut leases: Vec<LeaseId> = granted.drain().map(|(lease, _)| lease).collect();
+        let mut leases: Vec<LeaseId> = self.0.lock().drain().map(|(lease, _)| lease).collect();
         leases.sort();
         leases
     }
@@ -90,13 +88,13 @@ impl Granted {
 
 impl Leases {
     pub(crate) fn new(core: Arc<Core>) -> Self {
-        let claims = Arc::default();
-        let cleanup = Cleanup::start(&core.runtime, Arc::clone(&core.backend), Arc::clone(&claims));
+        let reservations = Arc::default();
+        let cleanup = Cleanup::start(&core.runtime, Arc::clone(&core.backend), Arc::clone(&reservations));
         Self {
             held_keys: Arc::new(HeldKeys::new(Arc::clone(&core.backend))),
             core,
             cleanup,
-            claims,
+            reservations,
             sessions: Sessions::default(),
             granted: Granted::default(),
             ttl_leases: TtlLeases::default(),
@@ -104,7 +102,6 @@ impl Leases {
     }
 
     pub(crate) async fn lease_grant(&self, ttl: Duration, options: CallOptions) -> Result<Lease> {
-        self.core.ensure_open()?;
         self.core.require(Capabilities::LEASES)?;
         self.check_ttl(ttl)?;
         let mut deadline = self.core.deadline(options.timeout);
@@ -120,7 +117,6 @@ impl Leases {
     }
 
     pub(crate) async fn lease_keep_alive(&self, lease: &LeaseId, options: CallOptions) -> Result<Duration> {
-        self.core.ensure_open()?;
         self.core.require(Capabilities::LEASES)?;
         // A second keep-alive is harmless, so one with an unknown outcome is retried like a read.
         let ttl = self.core.deadline(options.timeout).read(|| self.core.backend.keep_alive(lease)).await?;
@@ -131,21 +127,19 @@ impl Leases {
     }
 
     pub(crate) async fn lease_revoke(&self, lease: &LeaseId, options: CallOptions) -> Result<()> {
-        self.core.ensure_open()?;
         self.core.require(Capabilities::LEASES)?;
         let mut deadline = self.core.deadline(options.timeout);
         deadline.write(|| self.core.backend.revoke(lease)).await?;
         self.granted.remove(lease);
         // A session that is being granted at this moment has another lease, so a timeout here loses nothing.
         if deadline.one(self.sessions.lose(lease).map(Ok)).await.is_ok() {
-            // Any claim that we fail to delete stops blocking when its lock delay ends.
-            let _ = deadline.harmless(|| self.claims.delete_all(&*self.core.backend, lease)).await;
+            // Any reservation that we fail to delete stops blocking when its lock delay ends.
+            let _ = deadline.harmless(|| self.reservations.delete_all(&*self.core.backend, lease)).await;
         }
         Ok(())
     }
 
     pub(crate) async fn lease_info(&self, lease: &LeaseId, options: CallOptions) -> Result<LeaseInfo> {
-        self.core.ensure_open()?;
         if options.asks_for_expiry {
             return self.core.lease_expiry(lease, options).await;
         }
@@ -268,9 +262,9 @@ impl Leases {
     /// Revokes leases, all at the same time. Those that cannot be revoked in time expire.
     pub(crate) async fn revoke_all(&self, leases: Vec<LeaseId>) -> Result<()> {
         let revoke = async |lease: LeaseId, limit: Option<Duration>| {
-            self.core.deadline(limit).write(|| self.claims.revoke(&*self.core.backend, &lease)).await
+            self.core.deadline(limit).write(|| self.reservations.revoke(&*self.core.backend, &lease)).await
         };
-        let mut lost = self.claims.leases();
+        let mut lost = self.reservations.leases();
         lost.retain(|lease| !leases.contains(lease));
         let lost = join_all(lost.into_iter().map(|lease| revoke(lease, Some(AFTER_LOSS))));
         let (revoked, _) = tokio::join!(join_all(leases.into_iter().map(|lease| revoke(lease, None))), lost);
@@ -281,7 +275,6 @@ impl Leases {
 impl Core {
     /// Returns the times of a lease, without its keys. Without LEASE_INFO, a backend may report the TTL as remaining.
     pub(crate) async fn lease_expiry(&self, lease: &LeaseId, options: CallOptions) -> Result<LeaseInfo> {
-        self.ensure_open()?;
         let info = self.deadline(options.timeout).read(|| self.backend.lease_info(lease)).await?;
         Ok(LeaseInfo { keys: Vec::new(), ..info })
     }

@@ -13,13 +13,13 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, sleep_until};
+use tokio_util::sync::CancellationToken;
 
 use super::Leases;
 use super::held_keys::{HeldKey, HeldKeys};
 use super::strays::LeaseKeys;
 use crate::engine::core::closed_error;
 use crate::engine::deadline::{Deadline, later, later_than};
-use crate::engine::latch::Latch;
 use crate::engine::slot::{Slot, unattended};
 use crate::{Error, ErrorKind, Key, LeaseId, Result};
 
@@ -35,12 +35,12 @@ pub(crate) struct LeaseSession {
     pub(crate) lease: LeaseId,
     /// How long a keep-alive protects the locks: the TTL, or the lock delay or recovery delay if that is shorter.
     ttl: Duration,
-    /// Whether the lease has a lock delay, in which case its waiters write claims.
+    /// Whether the lease has a lock delay, in which case its waiters write reservations.
     pub(crate) has_delay: bool,
     /// Whether the session belongs to a single lock.
     pub(crate) is_dedicated: bool,
     expires: Mutex<Instant>,
-    lost: Latch,
+    lost: CancellationToken,
     /// Whether the lease was lost before its deadline, which means that it was revoked or the store has lost it.
     ended_early: AtomicBool,
     users: AtomicUsize,
@@ -142,7 +142,7 @@ impl LeaseSession {
     }
 
     pub(crate) fn is_alive(&self) -> bool {
-        !self.lost.is_set() && Instant::now() < self.valid_until()
+        !self.lost.is_cancelled() && Instant::now() < self.valid_until()
     }
 
     /// Returns whether the lease has run out for lack of a renewal.
@@ -152,7 +152,7 @@ impl LeaseSession {
 
     /// Resolves when the lease is lost.
     pub(crate) async fn until_lost(&self) {
-        self.lost.wait().await;
+        self.lost.cancelled().await;
     }
 
     /// Protects a cancel key from being deleted as a stray, until the lease ends.
@@ -164,7 +164,7 @@ impl LeaseSession {
     /// Marks the lease as lost, and ends its keep-alives.
     pub(crate) fn lose(&self) {
         self.ended_early.fetch_or(self.is_alive(), Ordering::AcqRel);
-        self.lost.set();
+        self.lost.cancel();
     }
 
     /// Sends a keep-alive in each `interval` until the lease is lost or nobody has used it for a whole TTL.
@@ -340,7 +340,7 @@ impl Leases {
             has_delay: delay.is_some(),
             is_dedicated,
             expires: Mutex::new(later_than(sent, granted)),
-            lost: Latch::default(),
+            lost: CancellationToken::new(),
             ended_early: AtomicBool::new(false),
             users: AtomicUsize::new(1),
             cancel_keys: AtomicUsize::new(0),

@@ -10,11 +10,11 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::task::JoinSet;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::engine::Engine;
 use crate::engine::core::Core;
-use crate::engine::lock::claim_of;
+use crate::engine::lock::reservation_of;
 use crate::{
     Batch, Bytes, Capabilities, Entry, ErrorKind, Guard, Key, KeyRange, Lease, LeaseId, Op, Outcome, Result, Revision,
     key_text,
@@ -29,14 +29,14 @@ pub(super) struct LeaseKeys {
     lease: LeaseId,
     /// The prefix of all these keys. Users can attach other keys to the lease, which are never strays.
     scope: Key,
-    /// Whether a key can have a claim, see `lock/delay.rs`.
-    has_claims: bool,
+    /// Whether a key can have a reservation, see `lock/delay.rs`.
+    has_reservations: bool,
     /// Never locked across an await.
-    state: Mutex<State>,
+    state: Mutex<KeyUsage>,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct KeyUsage {
     /// Each key's reference count. A waiter can reuse an id before the previous waiter has detached it.
     in_use: HashMap<Key, usize>,
     /// The directories in which a stray can be, although the witness is intact.
@@ -53,7 +53,7 @@ struct Suspect {
     only: Option<Key>,
 }
 
-impl State {
+impl KeyUsage {
     fn suspect(&mut self, directory: &[u8], key: Option<&Key>) {
         match self.suspects.get_mut(directory) {
             Some(suspect) => {
@@ -61,7 +61,7 @@ impl State {
                 suspect.only.take_if(|only| Some(&*only) != key);
             }
             None => {
-                drop(self.suspects.insert(directory.to_vec(), Suspect { release: self.releases, only: key.cloned() }))
+                _ = self.suspects.insert(directory.to_vec(), Suspect { release: self.releases, only: key.cloned() })
             }
         }
     }
@@ -97,8 +97,8 @@ impl Witness {
 }
 
 impl LeaseKeys {
-    pub(super) fn new(lease: LeaseId, scope: Key, has_claims: bool) -> Arc<Self> {
-        Arc::new(Self { lease, scope, has_claims, state: Mutex::default() })
+    pub(super) fn new(lease: LeaseId, scope: Key, has_reservations: bool) -> Arc<Self> {
+        Arc::new(Self { lease, scope, has_reservations, state: Mutex::default() })
     }
 
     /// Notes that a key is in use. Call this before the key is written.
@@ -173,7 +173,7 @@ impl LeaseKeys {
             // has finished. A later writer's entry has a different revision.
             if entry.lease.as_ref() == Some(&self.lease) && entry.key != witness.key && self.is_stray(&entry.key) {
                 is_cleared = false;
-                let batch = delete_stray(&entry, self.has_claims);
+                let batch = delete_stray(&entry, self.has_reservations);
                 core.deadline(None).harmless(|| core.backend.commit(&batch)).await?;
             }
         }
@@ -210,9 +210,9 @@ impl LeaseKeys {
     }
 }
 
-/// Returns a batch that deletes a stray and its claim, unless the key has been written since it was read.
-pub(crate) fn delete_stray(stray: &Entry, has_claim: bool) -> Batch {
-    let keys = [stray.key.clone()].into_iter().chain(has_claim.then(|| claim_of(&stray.key)));
+/// Returns a batch that deletes a stray and its reservation, unless the key has been written since it was read.
+pub(crate) fn delete_stray(stray: &Entry, has_reservation: bool) -> Batch {
+    let keys = [stray.key.clone()].into_iter().chain(has_reservation.then(|| reservation_of(&stray.key)));
     Batch {
         guards: vec![Guard::Unchanged(stray.key.clone(), stray.modified)],
         ops: keys.map(|key| Op::Delete { key, previous: false }).collect(),
@@ -232,8 +232,9 @@ impl Engine {
     #[doc(hidden)]
     pub fn sweep(&self, lease: &Lease, key: &str) -> Result<impl FnMut(Option<&str>) + Send + Sync + use<>> {
         let scope = Key::copy_from(directory_of(self.core.domain.key(key)?.as_bytes()));
-        let (keys, mut task) = (LeaseKeys::new(lease.id.clone(), scope, false), JoinSet::new());
-        task.spawn_on(Arc::clone(&keys).sweep(Arc::downgrade(&self.core), lease.ttl), &self.core.runtime);
+        let keys = LeaseKeys::new(lease.id.clone(), scope, false);
+        let sweep = Arc::clone(&keys).sweep(Arc::downgrade(&self.core), lease.ttl);
+        let task = AbortOnDropHandle::new(self.core.runtime.spawn(sweep));
         let mut in_use: Option<Key> = None;
         Ok(move |name: Option<&str>| {
             // Moves the task into the function, so that both end together.

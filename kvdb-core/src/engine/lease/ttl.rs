@@ -18,7 +18,6 @@ use crate::{
 impl Leases {
     pub(crate) async fn put(self: &Arc<Self>, name: &str, value: Bytes, options: PutOptions) -> Result<KvPair> {
         let Some(ttl) = options.ttl else { return self.core.put(name, value, options).await };
-        self.core.ensure_open()?;
         let key = self.core.domain.key(name)?;
         self.core.check_put(&key, &value)?;
         self.core.require(Capabilities::TTL)?;
@@ -60,7 +59,6 @@ impl Leases {
         if ttls.is_empty() {
             return self.core.txn(txn, options).await;
         }
-        self.core.ensure_open()?;
         self.core.require(Capabilities::TTL)?;
         ttls.iter().try_for_each(|ttl| self.check_ttl(*ttl))?;
         let leases = Arc::clone(self);

@@ -1,6 +1,5 @@
 //! Runs a lock call to completion even if the caller drops it, so that its waiter key gets deleted.
 
-use std::convert::Infallible;
 use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -9,7 +8,7 @@ use tokio::runtime;
 use tokio::sync::oneshot;
 
 /// Resolves when the caller has dropped its [`ToTheEnd`].
-pub(crate) type Dropped = oneshot::Receiver<Infallible>;
+pub(crate) type Dropped = oneshot::Receiver<!>;
 
 /// A call that always runs to completion. The caller polls it, which avoids spawning a task and waking another thread.
 /// If the caller drops it, it moves to a background task and `Dropped` resolves.
@@ -19,7 +18,7 @@ pub struct ToTheEnd<F: Future<Output: Send> + Send + 'static> {
     runtime: runtime::Handle,
     /// `None` once the call has completed.
     call: Option<Pin<Box<F>>>,
-    caller: Option<oneshot::Sender<Infallible>>,
+    caller: Option<oneshot::Sender<!>>,
 }
 
 impl<F: Future<Output: Send> + Send + 'static> ToTheEnd<F> {

@@ -1,8 +1,8 @@
 //! The lock delay: a holder keeps its place in the queue for a while if its lease ends early.
 //!
-//! On a store with a [`LockDelay`](crate::backend::LockDelay), a waiter writes a *claim* together with its
-//! key. The claim is stored at `<directory>/hold/<id>` and has no lease. The waiter deletes both keys when it leaves.
-//! If its lease ends first, the claim becomes an *orphan*, which keeps the waiter's position while the store delays the
+//! On a store with a [`LockDelay`](crate::backend::LockDelay), a waiter writes a *reservation* together with its
+//! key. The reservation is stored at `<directory>/hold/<id>` and has no lease. The waiter deletes both keys when it leaves.
+//! If its lease ends first, the reservation becomes an *orphan*, which keeps the waiter's position while the store delays the
 //! waiter's key. After that, a later waiter deletes the orphan.
 //!
 //! The delay begins after the last successful keep-alive, so it ends after `valid_until`. No clocks are compared.
@@ -15,17 +15,17 @@ use crate::engine::deadline::Deadline;
 use crate::engine::lease::LeaseSession;
 use crate::{Entry, Key, Op, Outcome, Result, Revision};
 
-/// Has the same length as `void/`, so that a claim's key is no longer than a cancel key.
-pub(super) const CLAIMS: &str = "hold/";
+/// Has the same length as `void/`, so that a reservation's key is no longer than a cancel key.
+pub(super) const RESERVATIONS: &str = "hold/";
 
 /// How often a waiter behind an orphan polls for the end of the delay, which watches don't report.
 const POLL: Duration = Duration::from_secs(1);
 
-/// The key of a waiter's claim.
-pub(in crate::engine) fn claim_of(waiter: &Key) -> Key {
+/// The key of a waiter's reservation.
+pub(in crate::engine) fn reservation_of(waiter: &Key) -> Key {
     let waiter = waiter.as_bytes();
     let (directory, id) = waiter.split_at(waiter.iter().rposition(|byte| *byte == b'/').map_or(0, |at| at + 1));
-    Key::new([directory, CLAIMS.as_bytes(), id].concat())
+    Key::new([directory, RESERVATIONS.as_bytes(), id].concat())
 }
 
 impl Locks {
@@ -66,21 +66,21 @@ impl Locks {
         }
     }
 
-    /// Deletes the key and the claim of a waiter with a shared session. Returns whether the key existed.
-    pub(super) async fn leave_with_claim(
+    /// Deletes the key and the reservation of a waiter with a shared session. Returns whether the key existed.
+    pub(super) async fn leave_with_reservation(
         &self,
         (key, written): (&Key, Revision),
         session: &LeaseSession,
         deadline: &mut Deadline,
     ) -> Result<bool> {
-        let (backend, claims) = (&*self.core.backend, &self.leases.claims);
+        let (backend, reservations) = (&*self.core.backend, &self.leases.reservations);
         let mut batch = delete_if_ours(key, written);
-        batch.ops.push(Op::Delete { key: claim_of(key), previous: false });
+        batch.ops.push(Op::Delete { key: reservation_of(key), previous: false });
         if matches!(deadline.harmless(|| backend.commit(&batch)).await?, Outcome::Conflict) {
             // The key may be delayed, so its id is not used again.
-            return deadline.harmless(|| claims.delete(backend, key)).await.map(|()| false);
+            return deadline.harmless(|| reservations.delete(backend, key)).await.map(|()| false);
         }
-        claims.forget(key);
+        reservations.forget(key);
         // If the session has ended, another deletion of these keys may still be in flight.
         if session.is_alive() {
             self.waiter_ids.give_back(key, written);

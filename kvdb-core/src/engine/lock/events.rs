@@ -1,9 +1,6 @@
 //! Logs and counts lock and leadership events. `Shards` reports its own locks.
 
-use std::convert::Infallible;
 use std::time::Duration;
-
-use futures_util::TryStreamExt as _;
 
 use super::Locks;
 use super::queue::{Directory, Queue};
@@ -68,7 +65,7 @@ impl Locks {
     }
 
     /// Logs a long wait once, naming the holder. A periodic job stays silent while one of its replicas holds the lock.
-    pub(super) async fn report_long_wait(&self, name: &str, directory: &Directory, purpose: LockPurpose) -> Infallible {
+    pub(super) async fn report_long_wait(&self, name: &str, directory: &Directory, purpose: LockPurpose) -> ! {
         let is_job = purpose == LockPurpose::Job;
         // A periodic job must identify the holder, no matter how many replicas are waiting.
         let scan = Scan { limit: (!is_job).then_some(MOST_KEYS_READ), ..Scan::default() };
@@ -77,8 +74,8 @@ impl Locks {
             let pause = waited.max(LONG_WAIT);
             tokio::time::sleep(pause).await;
             waited += pause;
-            let pages = self.core.raw_pages(&directory.range(), &scan, self.core.deadline(None));
-            let entries = pages.map_ok(|page| page.entries).try_concat().await.ok();
+            let listed = self.core.entries(&directory.range(), &scan, self.core.deadline(None)).await;
+            let entries = listed.ok().map(|(entries, _)| entries);
             let entries = entries.filter(|all| scan.limit.is_none_or(|limit| all.len() < limit));
             let queue = Queue::new(directory, entries.unwrap_or_default(), Revision::ZERO);
             let holder = queue.holder(directory);

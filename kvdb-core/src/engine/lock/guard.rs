@@ -10,6 +10,7 @@
 
 use std::collections::VecDeque;
 use std::fmt;
+use std::mem::DropGuard;
 use std::ops::Deref;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
@@ -82,13 +83,13 @@ pub(super) struct Held {
     pub(super) seat: Mutex<Option<Seat>>,
     /// Whether a task is running [`Held::detect_loss`].
     is_watched: AtomicBool,
-    state: watch::Sender<State>,
+    state: watch::Sender<HoldState>,
     /// Values attached by wrappers. Cleared once the lock is no longer held.
     attached: Mutex<Vec<Attachment>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum State {
+enum HoldState {
     Held,
     /// Released by its owner. The key is deleted, or will be in the background.
     Released,
@@ -102,7 +103,7 @@ enum State {
 enum Debt {
     /// The keys of a lock that was held until now.
     Keys,
-    /// A lost lock's claim, which reserves it during the lock delay. Or its key, because a store restarts TTLs after an outage.
+    /// What a lost lock may have left: its reservation for the lock delay, or its key, because a store restarts TTLs after an outage.
     Leftovers,
     Nothing,
 }
@@ -138,7 +139,7 @@ impl Held {
             purpose: LockPurpose::Lock,
             seat: Mutex::default(),
             is_watched: AtomicBool::new(false),
-            state: watch::Sender::new(State::Held),
+            state: watch::Sender::new(HoldState::Held),
             attached: Mutex::default(),
         }
     }
@@ -156,15 +157,22 @@ impl Held {
         self.locks.report(transition, self.purpose, &self.pair.key, self.token())
     }
 
-    /// Returns whether the lock has a claim that nobody has begun to delete.
-    fn has_claim(&self) -> bool {
-        self.session.has_delay && matches!(*self.state.borrow(), State::Held | State::Lost(Debt::Leftovers))
+    /// Passes an error to the fatal callback, in a task of its own.
+    fn report_later(&self, error: Error) {
+        let locks = Arc::clone(&self.locks);
+        let error = locks.core.explain(Operation::Lock, &self.pair.key, error);
+        self.locks.core.runtime.spawn(async move { locks.fatal(error).await });
     }
 
-    /// Called once the key is gone. Returns whether the lock has a claim and its lease is still alive, which means that
+    /// Returns whether the lock has a reservation that nobody has begun to delete.
+    fn has_reservation(&self) -> bool {
+        self.session.has_delay && matches!(*self.state.borrow(), HoldState::Held | HoldState::Lost(Debt::Leftovers))
+    }
+
+    /// Called once the key is gone. Returns whether the lock has a reservation and its lease is still alive, which means that
     /// the key was deleted and no delay applies.
     async fn is_broken(&self) -> bool {
-        if !self.has_claim() {
+        if !self.has_reservation() {
             return false;
         }
         let renewed = Deadline::new(AFTER_LOSS).one(self.locks.core.backend.keep_alive(&self.session.lease)).await;
@@ -178,13 +186,13 @@ impl Held {
 
     /// Starts the task that detects the loss, unless it runs already or the lock is no longer held.
     fn watch(self: &Arc<Self>) {
-        if *self.state.borrow() == State::Held && !self.is_watched.swap(true, Ordering::AcqRel) {
+        if *self.state.borrow() == HoldState::Held && !self.is_watched.swap(true, Ordering::AcqRel) {
             self.locks.core.runtime.spawn(Arc::clone(self).detect_loss());
         }
     }
 
     /// Leaves the `Held` state and notifies subscribers. Returns false if the lock was no longer held.
-    fn end(&self, state: State) -> bool {
+    fn end(&self, state: HoldState) -> bool {
         let was_held = self.end_silently(state) == Debt::Keys;
         if was_held {
             self.notify();
@@ -193,22 +201,22 @@ impl Held {
     }
 
     /// Like [`Held::end`], but notifies nobody. [`Held::notify`] does that later. Only one release gets each debt.
-    fn end_silently(&self, next: State) -> Debt {
+    fn end_silently(&self, next: HoldState) -> Debt {
         let mut debt = Debt::Nothing;
         self.state.send_if_modified(|state| {
             match state {
-                State::Held => {
+                HoldState::Held => {
                     *state = next;
                     debt = Debt::Keys;
                 }
-                State::Lost(left) if next == State::Released => debt = std::mem::replace(left, Debt::Nothing),
-                State::Lost(_) | State::Released | State::Closed => {}
+                HoldState::Lost(left) if next == HoldState::Released => debt = std::mem::replace(left, Debt::Nothing),
+                HoldState::Lost(_) | HoldState::Released | HoldState::Closed => {}
             }
             false
         });
         if debt == Debt::Keys {
-            let has_expired = next == State::Released && !self.session.is_alive() && !self.locks.core.is_closed();
-            self.report(if matches!(next, State::Lost(_)) || has_expired {
+            let has_expired = next == HoldState::Released && !self.session.is_alive() && !self.locks.core.is_closed();
+            self.report(if matches!(next, HoldState::Lost(_)) || has_expired {
                 Transition::Lost
             } else {
                 Transition::Released
@@ -231,16 +239,17 @@ impl Held {
         self.state.send_modify(|_| {});
     }
 
-    async fn until_ended(&self) -> State {
+    async fn until_ended(&self) -> HoldState {
         let mut state = self.state.subscribe();
-        let ended = state.wait_for(|state| *state != State::Held).await;
-        ended.map_or(State::Released, |state| *state)
+        let ended = state.wait_for(|state| *state != HoldState::Held).await;
+        ended.map_or(HoldState::Released, |state| *state)
     }
 
     /// Detects the loss of the lock and reports it once: its key is gone, or its lease is lost. Also reports once if the
     /// lock is held for longer than `lock_hold`.
     pub(super) async fn detect_loss(self: Arc<Self>) {
-        let (core, name) = (&self.locks.core, &self.pair.key);
+        let core = &self.locks.core;
+        let name = &self.pair.key;
         let mut too_long = self.hold.map(|hold| (hold, later_than(self.since, hold)));
         let key_gone = async {
             self.until_key_gone().await;
@@ -250,30 +259,29 @@ impl Held {
         let loss = loop {
             let timer = OptionFuture::from(too_long.map(|(_, at)| tokio::time::sleep_until(at)));
             tokio::select! {
-                biased;
-                _ = self.until_ended() => return,
-                () = core.until_closed() => {
-                    self.end(State::Closed);
-                    return;
-                }
-                () = self.session.until_lost() => break Loss::Lease,
-                loss = &mut key_gone => break loss,
-                Some(()) = timer => {
-                    // Check the state, because a release notifies this task only after the store has replied.
-                    if let Some((hold, _)) = too_long.take().filter(|_| *self.state.borrow() == State::Held) {
-                        let message = format!("held for longer than {hold:?}; it stays held");
-                        tracing::warn!(event = "lock_held_too_long", lock = name, "a lock is {message}");
-                        let error = Error::new(ErrorKind::LockHoldTimeout, message);
-                        let (locks, error) = (Arc::clone(&self.locks), core.explain(Operation::Lock, name, error));
-                        // The callback may block for long, and the loss must still be detected.
-                        core.runtime.spawn(async move { locks.fatal(error).await });
-                    }
-                }
-            }
+                            biased;
+                            _ = self.until_ended() => return,
+                            () = core.until_closed() => {
+                                self.end(HoldState::Closed);
+                                return;
+                            }
+                            () = self.session.until_lost() => break Loss::Lease,
+                            loss = &mut key_gone => break loss,
+                            Some(()) = timer => {
+                                // Check the state, because a release notifies this task only after the store has replied.
+                                if let Some((hold, _)) = too_long.take().filter(|_| *self.state.borrow() == HoldState::Held) {
+                                    let message = format!("held for longer than {hold:?}; it stays held");
+                                    tracing::warn!(event = "lock_held_too_long", lock = name, "a lock is {message}");
+                                    let error = Error::new(ErrorKind::LockHoldTimeout, message);
+                                    // The callback may block for long, and the loss must still be detected.
+            self.report_later(error);
+                                }
+                            }
+                        }
         };
         let leaves_now = loss == Loss::Broken || (self.session.is_dedicated && !self.session.has_delay);
         let has_leftovers = !leaves_now && (loss == Loss::Lease || self.session.has_delay);
-        if !core.is_closed() && self.end(State::Lost(if has_leftovers { Debt::Leftovers } else { Debt::Nothing })) {
+        if !core.is_closed() && self.end(HoldState::Lost(if has_leftovers { Debt::Leftovers } else { Debt::Nothing })) {
             if leaves_now {
                 // Delete the remaining keys, which would block other waiters.
                 self.locks.leave_later(self.written(), &self.session);
@@ -284,7 +292,7 @@ impl Held {
 
     /// Resolves at the lease's local deadline if the handle's runtime may be idle and unable to run the detection task.
     async fn until_expired_unnoticed(&self) {
-        while can_be_idle(&self.locks.core.runtime) && *self.state.borrow() == State::Held {
+        while can_be_idle(&self.locks.core.runtime) && *self.state.borrow() == HoldState::Held {
             let left = self.session.valid_until().saturating_duration_since(Instant::now());
             if left.is_zero() {
                 return;
@@ -390,7 +398,7 @@ impl LockGuard {
     pub(crate) fn keep(&self, attachment: Option<Attachment>) {
         let mut attached = self.held.attached.lock();
         // Check under the mutex. `end_silently` changes the state before it clears the list, so nothing can leak.
-        if *self.held.state.borrow() == State::Held {
+        if *self.held.state.borrow() == HoldState::Held {
             attached.extend(attachment);
         }
     }
@@ -427,7 +435,9 @@ impl LockGuard {
     /// The result can be out of date, because it relies on a clock that stops while the machine is suspended.
     #[must_use]
     pub fn is_held(&self) -> bool {
-        *self.held.state.borrow() == State::Held && self.held.session.is_alive() && !self.held.locks.core.is_closed()
+        *self.held.state.borrow() == HoldState::Held
+            && self.held.session.is_alive()
+            && !self.held.locks.core.is_closed()
     }
 
     /// Returns the earliest time at which another process could acquire the lock, or `None` if it is no longer held.
@@ -469,7 +479,7 @@ impl LockGuard {
         let Held { locks, key, queue_key, session, .. } = &*self.held;
         let (waiter, _) = queue_key.as_ref().unwrap_or(key);
         let is_lost = !self.is_held() && !locks.core.is_closed();
-        (is_lost && self.held.has_claim() && locks.leases.claims.contains(waiter))
+        (is_lost && self.held.has_reservation() && locks.leases.reservations.contains(waiter))
             .then(|| session.valid_until().into_std())
     }
 
@@ -487,13 +497,13 @@ impl LockGuard {
             biased;
             state = self.held.until_ended() => state,
             // The task that watches the lock has ended with its runtime.
-            () = core.until_closed() => State::Closed,
+            () = core.until_closed() => HoldState::Closed,
             () = self.held.until_expired_unnoticed() => return core.explain(Operation::Lock, self.name(), lost()),
         };
         let error = match state {
-            State::Lost(_) => lost(),
-            State::Closed => Error::new(ErrorKind::LockLost, "the handle was closed, which released it"),
-            State::Held | State::Released => std::future::pending().await,
+            HoldState::Lost(_) => lost(),
+            HoldState::Closed => Error::new(ErrorKind::LockLost, "the handle was closed, which released it"),
+            HoldState::Held | HoldState::Released => std::future::pending().await,
         };
         core.explain(Operation::Lock, self.name(), error)
     }
@@ -507,11 +517,8 @@ impl LockGuard {
     /// Reports a loss that the owner has noticed first. A release then deletes the key, in case the store still has it.
     #[doc(hidden)]
     pub fn mark_lost(&self) {
-        let core = &self.held.locks.core;
-        if !core.is_closed() && self.held.end(State::Lost(Debt::Leftovers)) {
-            let locks = Arc::clone(&self.held.locks);
-            let error = core.explain(Operation::Lock, self.name(), lost());
-            core.runtime.spawn(async move { locks.fatal(error).await });
+        if !self.held.locks.core.is_closed() && self.held.end(HoldState::Lost(Debt::Leftovers)) {
+            self.held.report_later(lost());
         }
     }
 
@@ -569,42 +576,33 @@ impl Locks {
             ));
         }
         // Notify the loss detection task last, so that tearing down its watch doesn't delay the release.
-        self.release(held, held.end_silently(State::Released), options).await
+        self.release(held, held.end_silently(HoldState::Released), options).await
     }
 
     /// Deletes the keys of a lock that has ended.
     async fn release(&self, held: &Held, debt: Debt, options: CallOptions) -> Result<()> {
-        let mut release = Release { held, has_left: debt == Debt::Nothing || self.core.is_closed() };
-        if !release.has_left && debt == Debt::Leftovers {
-            release.has_left = self.leave(held.written(), &held.session, &mut Deadline::new(AFTER_LOSS)).await.is_ok();
-        } else if !release.has_left {
+        // If this call fails or is dropped, the release is finished in the background.
+        let mut is_owed = DropGuard::new(debt != Debt::Nothing && !self.core.is_closed(), |is_owed| {
+            if is_owed {
+                self.leave_later(held.written(), &held.session);
+            }
+            held.notify();
+        });
+        if *is_owed && debt == Debt::Leftovers {
+            *is_owed = self.leave(held.written(), &held.session, &mut Deadline::new(AFTER_LOSS)).await.is_err();
+        } else if *is_owed {
             let seat = held.take_seat();
             let existed = self.leave(held.written(), &held.session, &mut self.core.deadline(options.timeout)).await?;
-            release.has_left = true;
+            *is_owed = false;
             if let Some(seat) = seat.filter(|_| existed) {
                 seat.hand_over(held.key.1);
             }
-            if !held.session.is_dedicated && !held.session.has_delay && self.core.backend.extras().lock_queues.is_none()
-            {
+            let has_shortcuts = self.core.backend.extras().lock_queues.is_some();
+            if !held.session.is_dedicated && !held.session.has_delay && !has_shortcuts {
                 self.waiter_ids.give_back(&held.key.0, held.key.1);
             }
         }
         Ok(())
-    }
-}
-
-/// A release that is finished in the background if its call fails or is dropped.
-struct Release<'a> {
-    held: &'a Held,
-    has_left: bool,
-}
-
-impl Drop for Release<'_> {
-    fn drop(&mut self) {
-        if !self.has_left {
-            self.held.locks.leave_later(self.held.written(), &self.held.session);
-        }
-        self.held.notify();
     }
 }
 
@@ -618,15 +616,12 @@ impl From<&LockGuard> for Fence {
 impl Drop for LockGuard {
     fn drop(&mut self) {
         let has_successor = self.held.seat.lock().as_ref().is_some_and(Seat::has_successor);
-        let debt = self.held.end_silently(State::Released);
+        let debt = self.held.end_silently(HoldState::Released);
         if has_successor {
             // The cleanup reports no reply, which the successor is waiting for.
             let held = Arc::clone(&self.held);
-            self.held
-                .locks
-                .core
-                .runtime
-                .spawn(async move { held.locks.release(&held, debt, CallOptions::default()).await });
+            let release = async move { held.locks.release(&held, debt, CallOptions::default()).await };
+            self.held.locks.core.runtime.spawn(release);
             return;
         }
         if debt == Debt::Keys {

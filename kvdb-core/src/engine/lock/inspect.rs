@@ -70,7 +70,6 @@ impl Locks {
 
     /// Returns all locks, or only the named lock in the handle's layout.
     pub(crate) async fn states(&self, name: Option<&str>) -> Result<Vec<LockState>> {
-        self.core.ensure_open()?;
         if let Some(name) = name {
             let (entries, _) =
                 self.core.present(&self.directory(name, self.layout)?.range(), self.core.deadline(None)).await?;
@@ -94,7 +93,6 @@ impl Locks {
 
     /// Returns the other domains that have locks in kvdb's layout. It reads the names of all keys of this domain.
     pub(crate) async fn other_domains(&self) -> Result<Vec<String>> {
-        self.core.ensure_open()?;
         let scan = crate::Scan { keys_only: true, ..crate::Scan::default() };
         let mut pages =
             self.core.raw_pages(&self.core.target_range(Target::Tree(""))?, &scan, self.core.deadline(None));
@@ -112,9 +110,9 @@ impl Locks {
         Ok(found.into_iter().collect())
     }
 
-    /// Returns whether a key is a claim whose lock delay is still in effect.
-    async fn is_delayed(&self, directory: &Directory, claim: &Key) -> Result<bool> {
-        let Some(waiter) = directory.waiter_of(claim) else { return Ok(false) };
+    /// Returns whether a key is a reservation whose lock delay is still in effect.
+    async fn is_delayed(&self, directory: &Directory, reservation: &Key) -> Result<bool> {
+        let Some(waiter) = directory.waiter_of(reservation) else { return Ok(false) };
         match self.core.deadline(None).read(|| self.core.is_delayed(&waiter)).await {
             // On Consul this check needs write permission. If we cannot tell, don't show the lock as free.
             Err(error) if error == ErrorKind::PermissionDenied => Ok(true),
@@ -129,21 +127,20 @@ impl Locks {
         };
         let queue = Queue::new(&directory, entries, Revision::ZERO);
         let describe = |waiter: &Entry| directory.holder_or_unknown(waiter);
-        let (mut delayed, mut with_delayed) =
-            (Vec::new(), Queue::new(&directory, queue.waiters.clone(), Revision::ZERO));
-        for claim in &queue.claims {
-            let is_orphan = queue.waiters.binary_search_by_key(&claim.created, |waiter| waiter.created).is_err();
-            if is_orphan && self.is_delayed(&directory, &claim.key).await? {
-                delayed.push(describe(claim));
-                with_delayed.insert(claim.clone());
+        let mut delayed = Vec::new();
+        let mut with_delayed = Queue::new(&directory, queue.waiters.clone(), Revision::ZERO);
+        for reservation in &queue.reservations {
+            if queue.is_orphan(reservation) && self.is_delayed(&directory, &reservation.key).await? {
+                delayed.push(describe(reservation));
+                with_delayed.insert(reservation.clone());
             }
         }
         delayed.sort_by_key(|former| former.token);
         let mut holders: Vec<LockHolder> = queue.waiters.iter().map(describe).collect();
         let holds = |(waiter, holder): &(&Entry, &LockHolder)| {
-            // A waiter without a claim may come from a client that ignores claims.
-            let has_claim = queue.claims.iter().any(|claim| claim.created == waiter.created);
-            let queue = if has_claim { &with_delayed } else { &queue };
+            // A waiter without a reservation may come from a client that ignores reservations.
+            let has_reservation = queue.reservations.iter().any(|reservation| reservation.created == waiter.created);
+            let queue = if has_reservation { &with_delayed } else { &queue };
             matches!(queue.position(&directory, &waiter.key, holder.mode), Ok(Position::Holder))
         };
         let held = queue.holder(&directory).map_or(0, |_| queue.waiters.iter().zip(&holders).take_while(holds).count());
@@ -179,13 +176,12 @@ impl Locks {
     /// Deletes the keys of the holder with this token, and returns the lock's previous state, or `None` if there is no
     /// such holder.
     pub(crate) async fn remove_holder(&self, name: &str, token: Revision) -> Result<Option<LockState>> {
-        self.core.ensure_open()?;
         let mut deadline = self.core.deadline(None);
         // Semaphores always use the `kvdb` layout, regardless of the handle's layout.
         for layout in [LockLayout::Kvdb].into_iter().chain((self.layout == LockLayout::Etcd).then_some(self.layout)) {
             let queue = self.queue(&self.directory(name, layout)?, deadline.renewed()).await?;
             let Some(waiter) = queue.waiters.iter().find(|waiter| waiter.created == token) else { continue };
-            let entries = [&queue.waiters[..], &queue.claims].concat();
+            let entries = [&queue.waiters[..], &queue.reservations].concat();
             let state = self.state(name.to_owned(), layout == LockLayout::Etcd, entries).await?;
             if !state.iter().flat_map(|state| &state.holders).any(|holder| holder.token == token) {
                 break;

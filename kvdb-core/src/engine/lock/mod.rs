@@ -11,7 +11,7 @@
 //!   the loss of the lock's lease ([`crate::engine::lease`], `session.rs`).
 //! - [`delay`]: the protection of a holder whose lease ends early.
 //! - [`observe`]: following who holds a lock.
-//! - [`tree`]: following all locks below a name with one watch.
+//! - [`tree`]: following all locks below a name with one watch. Both keep a [`replica`] of the queues.
 //! - [`inspect`]: all locks of a domain, and breaking one.
 //! - [`portworx`]: the additional key of the Go library portworx/kvdb.
 //!
@@ -42,6 +42,7 @@ mod line;
 mod observe;
 mod portworx;
 mod queue;
+mod replica;
 pub(super) mod requeue;
 mod tail;
 mod tree;
@@ -50,7 +51,7 @@ mod wait;
 pub(crate) use self::ids::waiter_keys;
 pub use self::inspect::is_lock_key;
 pub use cancel::ToTheEnd;
-pub(super) use delay::claim_of;
+pub(super) use delay::reservation_of;
 pub use guard::LockGuard;
 use parking_lot::Mutex;
 pub(crate) use portworx::HeldGoKeys;
@@ -98,7 +99,6 @@ impl Locks {
     }
 
     pub(crate) async fn lock_holder(&self, name: &str, options: CallOptions) -> Result<Option<LockHolder>> {
-        self.core.ensure_open()?;
         let deadline = self.core.deadline(options.timeout);
         let directory = self.directory(name, self.layout)?;
         if self.layout == LockLayout::Portworx {
@@ -139,7 +139,7 @@ impl Locks {
         deadline: &mut Deadline,
     ) -> Result<bool> {
         if session.has_delay && !session.is_dedicated {
-            return self.leave_with_claim((key, written), session, deadline).await;
+            return self.leave_with_reservation((key, written), session, deadline).await;
         }
         let backend = &self.core.backend;
         if !session.is_dedicated {
@@ -149,7 +149,7 @@ impl Locks {
             let batch = delete_if_ours(key, written);
             return Ok(deadline.harmless(|| backend.commit(&batch)).await? != Outcome::Conflict);
         }
-        deadline.harmless(|| self.leases.claims.revoke(&**backend, &session.lease)).await?;
+        deadline.harmless(|| self.leases.reservations.revoke(&**backend, &session.lease)).await?;
         session.lose();
         Ok(false)
     }
@@ -159,7 +159,7 @@ impl Locks {
         if session.is_dedicated {
             self.end_later(session);
         } else if session.has_delay {
-            self.leases.cleanup.delete_claim(key.clone());
+            self.leases.cleanup.delete_reservation(key.clone());
         } else {
             self.leases.cleanup.commit(delete_if_ours(key, written));
         }

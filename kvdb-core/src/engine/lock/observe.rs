@@ -1,21 +1,18 @@
 //! Follows who holds a lock.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_core::stream::BoxStream;
 use futures_util::{FutureExt, StreamExt, stream};
 
 use super::Locks;
-use super::queue::{Directory, Queue};
+use super::queue::Directory;
+use super::replica::Replica;
 use crate::backend::Backoff;
 use crate::engine::core::closed_error;
 use crate::engine::deadline::is_safe_to_repeat;
 use crate::engine::feed::{ResumingFeed, Step};
-use crate::{
-    Capabilities, Change, Changes, Entry, ErrorKind, Key, KeyRange, LockHolder, LockLayout, OnGap, Operation, Result,
-    Revision, WatchSpec,
-};
+use crate::{ErrorKind, KeyRange, LockHolder, LockLayout, OnGap, Operation, Result, Revision, WatchSpec};
 
 /// Tracks a lock's queue with a watch. Only the `portworx` layout needs additional reads.
 struct Holders {
@@ -24,8 +21,7 @@ struct Holders {
     directory: Directory,
     /// Changes of the queue, and of the Go library's key in the layout `portworx`.
     changes: stream::SelectAll<BoxStream<'static, Result<Step>>>,
-    /// The waiters and their claims, built from the changes received so far.
-    waiters: BTreeMap<Key, Entry>,
+    replica: Replica,
     /// The revision of the last holder returned, or `Some(None)` if the lock was free.
     returned: Option<Option<Revision>>,
 }
@@ -60,8 +56,15 @@ impl Holders {
             let feed = ResumingFeed::new(&locks.core, WatchSpec::new(range, None, false), OnGap::Resync);
             stream::unfold(feed, |mut feed| async move { Some((feed.next().await, feed)) }).boxed()
         });
-        let (locks, name, changes) = (Arc::clone(locks), name.to_owned(), stream::select_all(changes));
-        Ok(Self { locks, name, directory, changes, waiters: BTreeMap::new(), returned: None })
+        let changes = stream::select_all(changes);
+        Ok(Self {
+            locks: Arc::clone(locks),
+            name: name.to_owned(),
+            directory,
+            changes,
+            replica: Replica::default(),
+            returned: None,
+        })
     }
 
     async fn next(&mut self) -> Result<Option<LockHolder>> {
@@ -74,13 +77,13 @@ impl Holders {
             };
             // Applies all changes that are ready, so that a slow reader skips to the newest holder.
             while let Some(changes) = next {
-                self.apply(changes?);
+                self.replica.apply(&self.locks.core, changes?);
                 next = self.changes.next().now_or_never().flatten();
             }
             let holder = match self.locks.layout {
                 LockLayout::Portworx => portworx_holder(&self.locks, &self.name).await?,
                 _ => {
-                    let queue = Queue::new(&self.directory, self.waiters.values().cloned().collect(), Revision::new(0));
+                    let queue = self.replica.queue(&self.directory);
                     let first = queue.holder(&self.directory);
                     // A candidate using the Go package may change its value while it is the leader.
                     let revision = first.map(|first| first.modified);
@@ -94,36 +97,6 @@ impl Holders {
             if self.returned.replace(revision) != Some(revision) {
                 return Ok(holder);
             }
-        }
-    }
-
-    fn apply(&mut self, Step { from, changes }: Step) {
-        match changes {
-            Changes::Batch { changes, .. } => {
-                // Without ORDERED_UPDATES, a batch is a diff against the state at `from`. It omits a waiter that has
-                // come and gone since then, which we may have seen in a listing. Drop all newer waiters: the batch
-                // re-adds those that remain.
-                if !self.locks.core.has(Capabilities::ORDERED_UPDATES) {
-                    self.waiters.retain(|_, waiter| waiter.modified <= from);
-                }
-                for change in changes {
-                    match change {
-                        Change::Put { entry, .. } => self.put(entry),
-                        Change::Delete { key, .. } => drop(self.waiters.remove(&key)),
-                    }
-                }
-            }
-            Changes::Resync { present, .. } => {
-                self.waiters.clear();
-                present.into_iter().for_each(|entry| self.put(entry));
-            }
-            Changes::Progress(_) => {}
-        }
-    }
-
-    fn put(&mut self, entry: Entry) {
-        if self.directory.is_waiter(&entry.key) || self.directory.waiter_of(&entry.key).is_some() {
-            self.waiters.insert(entry.key.clone(), entry);
         }
     }
 }

@@ -17,7 +17,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::delay::CLAIMS;
+use super::delay::RESERVATIONS;
 use super::wait::Blockers;
 use crate::key_text::short;
 use crate::random::Generator;
@@ -138,9 +138,9 @@ impl Directory {
         self.is_foreign || key.as_bytes().get(self.prefix.len()..).is_some_and(|rest| !rest.contains(&b'/'))
     }
 
-    /// Returns the waiter key that a claim belongs to, or `None` if the key is not a claim.
-    pub(super) fn waiter_of(&self, claim: &Key) -> Option<Key> {
-        let id = claim.as_bytes().get(self.prefix.len()..)?.strip_prefix(CLAIMS.as_bytes())?;
+    /// Returns the waiter key that a reservation belongs to, or `None` if the key is not a reservation.
+    pub(super) fn waiter_of(&self, reservation: &Key) -> Option<Key> {
+        let id = reservation.as_bytes().get(self.prefix.len()..)?.strip_prefix(RESERVATIONS.as_bytes())?;
         (!self.is_foreign).then(|| Key::new([self.prefix.as_bytes(), id].concat()))
     }
 
@@ -213,7 +213,7 @@ impl Directory {
 pub(super) struct Queue {
     pub(super) waiters: Vec<Entry>,
     /// Each was created at the same revision as its waiter, see [`super::delay`].
-    pub(super) claims: Vec<Entry>,
+    pub(super) reservations: Vec<Entry>,
     pub(super) revision: Revision,
 }
 
@@ -228,19 +228,23 @@ pub(super) enum Position {
 
 impl Queue {
     pub(super) fn new(directory: &Directory, mut entries: Vec<Entry>, revision: Revision) -> Self {
-        let claims = entries.extract_if(.., |entry| directory.waiter_of(&entry.key).is_some()).collect();
+        let reservations = entries.extract_if(.., |entry| directory.waiter_of(&entry.key).is_some()).collect();
         entries.retain(|entry| directory.is_waiter(&entry.key));
         entries.sort_by_key(|waiter| waiter.created);
-        Self { waiters: entries, claims, revision }
+        Self { waiters: entries, reservations, revision }
     }
 
-    /// Returns the claims ahead of `waiter` whose own waiters are gone.
+    /// Returns the reservations ahead of `waiter` whose own waiters are gone.
     pub(super) fn orphans_before(&self, waiter: &Entry) -> Vec<Entry> {
-        self.claims.iter().filter(|claim| claim.created < waiter.created && self.is_orphan(claim)).cloned().collect()
+        self.reservations
+            .iter()
+            .filter(|reservation| reservation.created < waiter.created && self.is_orphan(reservation))
+            .cloned()
+            .collect()
     }
 
-    pub(super) fn is_orphan(&self, claim: &Entry) -> bool {
-        self.waiters.binary_search_by_key(&claim.created, |other| other.created).is_err()
+    pub(super) fn is_orphan(&self, reservation: &Entry) -> bool {
+        self.waiters.binary_search_by_key(&reservation.created, |other| other.created).is_err()
     }
 
     /// Lets an orphan stand in for its waiter.
@@ -248,16 +252,16 @@ impl Queue {
         self.waiters.insert(self.waiters.partition_point(|other| other.created < orphan.created), orphan);
     }
 
-    /// Returns the first waiter, unless an orphan blocks it. A waiter without a claim may be unaware of claims, so it
+    /// Returns the first waiter, unless an orphan blocks it. A waiter without a reservation may be unaware of reservations, so it
     /// always counts as the holder.
     pub(super) fn holder(&self, directory: &Directory) -> Option<&Entry> {
         let first = self.waiters.first()?;
-        if !self.claims.iter().any(|claim| claim.created == first.created) {
+        if !self.reservations.iter().any(|reservation| reservation.created == first.created) {
             return Some(first);
         }
         let mut waiters = self.orphans_before(first);
         waiters.push(first.clone());
-        let front = Self { waiters, claims: Vec::new(), revision: self.revision };
+        let front = Self { waiters, reservations: Vec::new(), revision: self.revision };
         matches!(front.position(directory, &first.key, directory.mode(first)), Ok(Position::Holder)).then_some(first)
     }
 
@@ -407,7 +411,7 @@ mod tests {
         };
         let queue = Queue {
             waiters: modes.iter().enumerate().map(entry).collect(),
-            claims: Vec::new(),
+            reservations: Vec::new(),
             revision: Revision::new(99),
         };
         let last = queue.waiters.last().unwrap();
@@ -459,7 +463,7 @@ mod tests {
 
     #[test]
     fn a_waiter_that_is_not_in_the_queue_has_lost_its_lease() {
-        let queue = Queue { waiters: Vec::new(), claims: Vec::new(), revision: Revision::new(1) };
+        let queue = Queue { waiters: Vec::new(), reservations: Vec::new(), revision: Revision::new(1) };
         let position = queue.position(&Directory::kvdb("q/".into()), &Key::from("q/1"), Exclusive);
         assert_eq!(*position.unwrap_err().kind(), ErrorKind::LockLost);
     }

@@ -57,7 +57,7 @@ impl Tail {
         waiter: &Entry,
         mode: LockMode,
     ) -> Result<Option<(Vec<Blockers>, Option<Blockers>)>> {
-        if !tail.claims.is_empty() || matches!(tail.position(directory, &waiter.key, mode)?, Position::Holder) {
+        if !tail.reservations.is_empty() || matches!(tail.position(directory, &waiter.key, mode)?, Position::Holder) {
             return Ok(None);
         }
         let earlier = tail.waiters.iter().rev().skip_while(|other| other.key != waiter.key).skip(1);

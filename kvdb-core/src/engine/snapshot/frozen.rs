@@ -64,13 +64,13 @@ pub(super) fn within(ranges: &[KeyRange], key: &Key) -> bool {
 /// A store that does not change, except by [`super::Snapshot::snap_put`].
 #[derive(Clone, Debug)]
 pub(super) struct Frozen {
-    state: Arc<State>,
+    state: Arc<Contents>,
     /// The ranges in which a key that the snapshot lacks counts as absent. Elsewhere, the key is unknown.
     known: Arc<[KeyRange]>,
 }
 
 #[derive(Debug)]
-struct State {
+struct Contents {
     revision: Revision,
     ranges: Vec<KeyRange>,
     base: Base,
@@ -93,7 +93,7 @@ impl Frozen {
         let (capabilities, limits) = (backend.capabilities(), backend.limits());
         let known = ranges.as_slice().into();
         Self {
-            state: Arc::new(State { revision, ranges, base, overlay: RwLock::default(), capabilities, limits }),
+            state: Arc::new(Contents { revision, ranges, base, overlay: RwLock::default(), capabilities, limits }),
             known,
         }
     }
@@ -136,7 +136,7 @@ impl Frozen {
     }
 }
 
-impl State {
+impl Contents {
     /// All entries in a range, the overlay included.
     async fn collect(&self, range: &KeyRange, scan: &Scan) -> Result<BTreeMap<Key, Entry>> {
         let mut all = self.stored(range).await?;

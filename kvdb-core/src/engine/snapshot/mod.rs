@@ -158,7 +158,6 @@ impl fmt::Debug for Snapshot {
 
 impl Core {
     pub(crate) async fn snapshot(self: &Arc<Self>, prefixes: &[&str], options: SnapshotOptions) -> Result<Snapshot> {
-        self.ensure_open()?;
         let target = if options.text_prefixes { Target::TextPrefix } else { Target::Tree };
         let mut ranges = prefixes
             .iter()

@@ -30,12 +30,8 @@ pub(super) async fn check_absent(core: &Core, known: impl Iterator<Item = &Key>,
     if !core.backend.details().iter().any(|(name, _)| *name == details::MAY_HIDE_KEYS) {
         return Ok(());
     }
-    let mut missing = Vec::new();
-    for key in known {
-        if present.binary_search_by(|entry| entry.key.cmp(key)).is_err() {
-            missing.push(key.clone());
-        }
-    }
+    let is_missing = |key: &&Key| present.binary_search_by(|entry| entry.key.cmp(key)).is_err();
+    let missing: Vec<Key> = known.filter(is_missing).cloned().collect();
     for keys in missing.chunks(READS) {
         if core.deadline(None).read(|| core.backend.get_together(keys)).await?.is_some() {
             continue;

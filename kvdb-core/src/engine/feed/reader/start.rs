@@ -21,7 +21,6 @@ use crate::{
 impl Watches {
     pub(crate) async fn watch(self: &Arc<Self>, target: Target<'_>, options: WatchOptions) -> Result<Watch> {
         let core = &self.core;
-        core.ensure_open()?;
         let range = core.target_range(target)?;
         let has_history = core.has(Capabilities::WATCH_RESUME);
         let on_gap = options.on_gap.unwrap_or(if has_history { OnGap::Fail } else { OnGap::Resync });

@@ -6,14 +6,14 @@
 use parking_lot::Mutex;
 
 use super::turn::Listed;
-use super::{Request, Waiter};
+use super::{LockCall, Waiter};
 use crate::backend::Enqueued;
 use crate::engine::core::Core;
 use crate::engine::deadline::Deadline;
 use crate::engine::keys::mismatched_reply;
 use crate::engine::lease::{SessionUse, delete_stray};
 use crate::engine::lock::Locks;
-use crate::engine::lock::delay::claim_of;
+use crate::engine::lock::delay::reservation_of;
 use crate::engine::lock::line::Seat;
 use crate::engine::lock::queue::{Queue, WaiterKeys, lease_lost};
 use crate::engine::lock::tail::View;
@@ -81,16 +81,16 @@ enum Entering {
     Refused(Error),
 }
 
-impl Request {
+impl LockCall {
     /// Enters the queue. After an error the waiter's key does not exist, and no attempt can create it any more.
     pub(super) async fn enter(&self) -> Result<Place> {
         let mut deadline = Deadline::new(self.timeout);
         let mut expiries = 0;
         let mut only_if_empty = self.role == LockRole::Standby;
-        let claim = self.claim()?;
+        let reservation = self.reservation()?;
         loop {
             let attempt = self.prepare(&mut deadline).await?;
-            let written = self.write(&attempt, claim.as_ref(), only_if_empty, &mut deadline).await;
+            let written = self.write(&attempt, reservation.as_ref(), only_if_empty, &mut deadline).await;
             match written.unwrap_or_else(|error| self.classify(&attempt, error)) {
                 Entering::Entered { entry, listed } => return Ok(attempt.entered(entry, listed, true)),
                 Entering::Occupied(queue) if self.has_only_a_job(&attempt, &queue) => return Ok(Place::Beside(queue)),
@@ -111,8 +111,8 @@ impl Request {
         }
     }
 
-    /// Returns the value of the waiter's claim, if the lock has a delay.
-    fn claim(&self) -> Result<Option<Bytes>> {
+    /// Returns the value of the waiter's reservation, if the lock has a delay.
+    fn reservation(&self) -> Result<Option<Bytes>> {
         let record = || self.directory.record(&self.id, self.mode, self.purpose, &Bytes::new(), self.locks.core.now());
         self.delay.map(|_| record()).transpose()
     }
@@ -134,7 +134,7 @@ impl Request {
     async fn write(
         &self,
         attempt: &Attempt,
-        claim: Option<&Bytes>,
+        reservation: Option<&Bytes>,
         only_if_empty: bool,
         deadline: &mut Deadline,
     ) -> Result<Entering> {
@@ -144,9 +144,9 @@ impl Request {
             guards: vec![Guard::Absent(keys.waiter.clone()), Guard::Absent(keys.cancel.clone())],
             ops: vec![Op::Put { key: keys.waiter.clone(), value: self.record.clone(), lease, previous: false }],
         };
-        if let Some(value) = claim {
-            let key = claim_of(&keys.waiter);
-            self.locks.leases.claims.note(keys.waiter.clone(), key.clone(), session.lease.clone());
+        if let Some(value) = reservation {
+            let key = reservation_of(&keys.waiter);
+            self.locks.leases.reservations.note(keys.waiter.clone(), key.clone(), session.lease.clone());
             batch.guards.push(Guard::Absent(key.clone()));
             batch.ops.push(Op::Put { key, value: value.clone(), lease: None, previous: false });
         }
@@ -215,10 +215,10 @@ impl Request {
         matches!(&queue.waiters[..], [holder] if holder.key != attempt.keys.waiter && self.directory.has_purpose(holder, LockPurpose::Job))
     }
 
-    /// Classifies a failed write, and forgets the claim if it was definitely not written.
+    /// Classifies a failed write, and forgets the reservation if it was definitely not written.
     fn classify(&self, attempt: &Attempt, error: Error) -> Entering {
         if error.retry() != Retry::Ambiguous {
-            self.locks.leases.claims.forget(&attempt.keys.waiter);
+            self.locks.leases.reservations.forget(&attempt.keys.waiter);
         }
         match (error.kind(), error.retry()) {
             _ if attempt.session.is_dedicated => Entering::FailedWithOwnLease(error),
@@ -232,7 +232,7 @@ impl Request {
     /// the store has lost that waiter's release.
     async fn remove_stray(&self, attempt: &Attempt, deadline: &mut Deadline) -> Result<()> {
         let Locks { core, leases, .. } = &*self.locks;
-        leases.claims.forget(&attempt.keys.waiter);
+        leases.reservations.forget(&attempt.keys.waiter);
         if let Some(stray) = core.fetch(&attempt.keys.waiter, deadline).await?.entry {
             let batch = delete_stray(&stray, core.lock_delay().is_some());
             deadline.harmless(|| core.backend.commit(&batch)).await?;
@@ -265,7 +265,7 @@ impl Request {
             }
             // The store has answered, so the write is no longer in flight. A cancel key would not fit either.
             Some(_) if error == ErrorKind::StorageFull => {
-                leases.claims.forget(&keys.waiter);
+                leases.reservations.forget(&keys.waiter);
                 return Err(error.with_retry(Retry::Never));
             }
             _ => {}
@@ -273,8 +273,8 @@ impl Request {
         // The write may still be in flight, so create its cancel key. The next attempt uses different keys.
         session.keep_cancel_key(keys.cancel.clone());
         leases.cleanup.commit(cancel(keys.clone(), session));
-        // That commit fails if the lease has ended, which would leave the claim behind.
-        leases.cleanup.delete_claim(keys.waiter.clone());
+        // That commit fails if the lease has ended, which would leave the reservation behind.
+        leases.cleanup.delete_reservation(keys.waiter.clone());
         if has_time && error != ErrorKind::StorageFull {
             deadline.pause(error).await.map(|()| None)
         } else {
@@ -293,7 +293,7 @@ fn replace_lease(attempt: &Attempt, expiries: u32, deadline: Deadline) -> Result
 /// The cancel key shares the waiter's lease, because the attempt fails anyway once that lease has ended.
 fn cancel(keys: WaiterKeys, session: &SessionUse) -> Batch {
     let put = Op::Put { key: keys.cancel, value: Bytes::new(), lease: Some(session.lease.clone()), previous: false };
-    let claim = session.has_delay.then(|| claim_of(&keys.waiter));
-    let deletions = [keys.waiter].into_iter().chain(claim).map(|key| Op::Delete { key, previous: false });
+    let reservation = session.has_delay.then(|| reservation_of(&keys.waiter));
+    let deletions = [keys.waiter].into_iter().chain(reservation).map(|key| Op::Delete { key, previous: false });
     Batch { guards: Vec::new(), ops: [put].into_iter().chain(deletions).collect() }
 }

@@ -8,7 +8,6 @@ mod turn;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::TryStreamExt as _;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -51,7 +50,7 @@ enum Acquired {
 }
 
 /// A validated lock call. It runs to completion, so dropping it leaves nothing behind in the store.
-pub(crate) struct Request {
+pub(crate) struct LockCall {
     locks: Arc<Locks>,
     name: String,
     directory: Directory,
@@ -83,7 +82,7 @@ impl Locks {
     }
 
     /// Validates a lock call without contacting the store.
-    pub(crate) fn request(self: &Arc<Self>, name: &str, options: LockOptions) -> Result<Request> {
+    pub(crate) fn request(self: &Arc<Self>, name: &str, options: LockOptions) -> Result<LockCall> {
         self.core.ensure_open()?;
         self.core.require(Capabilities::LEASES)?;
         // The Go library has only exclusive locks, so a layout that nobody asked for must not exclude the other modes.
@@ -105,9 +104,9 @@ impl Locks {
         drop(settings);
         let id = options.id.unwrap_or_else(|| self.core.random.holder_id());
         // Read the whole queue if the call doesn't wait, because its error names the holder, or if the store has
-        // claims, which can be anywhere in the queue.
+        // reservations, which can be anywhere in the queue.
         let reads_tail = !wait.is_zero() && self.core.lock_delay().is_none();
-        let request = Request {
+        let request = LockCall {
             locks: Arc::clone(self),
             name: name.to_owned(),
             record: directory.record(&id, options.mode, options.purpose, &options.value, self.core.now())?,
@@ -140,7 +139,7 @@ impl Locks {
     }
 }
 
-impl Request {
+impl LockCall {
     async fn run(mut self, mut dropped: Dropped) -> Result<LockGuard> {
         let held_keys = Arc::clone(&self.locks.leases.held_keys);
         let mut before = held_keys.before_write(self.ttl);
@@ -245,7 +244,7 @@ impl Request {
     async fn create_portworx_key(&self, waiter: &Waiter, wait: bool) -> Result<Acquired> {
         let lease = &waiter.session.lease;
         let (key, _) = self.locks.portworx_lock(&self.name, &self.id)?;
-        self.locks.leases.claims.note_portworx_key(&waiter.entry.key, key);
+        self.locks.leases.reservations.note_portworx_key(&waiter.entry.key, key);
         match self.locks.create_portworx_key(&self.name, &self.id, lease, self.timeout, wait).await {
             Ok(entry) => Ok(Acquired::WithPortworxKey(entry)),
             Err(error) if *error.kind() == ErrorKind::LeaseNotFound => Err(lease_lost()),
@@ -288,8 +287,7 @@ impl Request {
         let core = &self.locks.core;
         let mut deadline = Deadline::new(limit);
         let entries = if self.tail.is_some() {
-            let pages = core.raw_pages(&self.directory.range(), &Scan { oldest: true, ..Scan::default() }, deadline);
-            pages.map_ok(|page| page.entries).try_concat().await?
+            core.entries(&self.directory.range(), &Scan { oldest: true, ..Scan::default() }, deadline).await?.0
         } else {
             let found = core.fetch(&seen.key, &mut deadline).await?.entry;
             Vec::from_iter(found.filter(|entry| entry.created == seen.created))

@@ -13,7 +13,7 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use tokio::time::Instant;
 
-use super::{Acquired, Request, Waiter, ensure_queued};
+use super::{Acquired, LockCall, Waiter, ensure_queued};
 use crate::backend::LockQueues;
 use crate::engine::deadline::Deadline;
 use crate::engine::lock::guard::UNWATCHED;
@@ -44,7 +44,7 @@ struct Behind {
     read_at: Instant,
 }
 
-impl Request {
+impl LockCall {
     /// Resolves when no earlier waiter blocks this one. `epoch` is the store's epoch before the waiter's key was written.
     pub(super) async fn until_first(&self, waiter: &Waiter, listed: Listed, epoch: u64) -> Result<Acquired> {
         let view = self.first_view(waiter, listed).await?;
@@ -97,8 +97,8 @@ impl Request {
         }
     }
 
-    /// Returns whether a second watch can speed up the hand-over. Recipes wait for too long to gain from it. On a store with claims,
-    /// the queue must be read anyway, because a blocker may leave its claim behind.
+    /// Returns whether a second watch can speed up the hand-over. Recipes wait for too long to gain from it. On a store with reservations,
+    /// the queue must be read anyway, because a blocker may leave its reservation behind.
     fn looks_ahead(&self, waiter: &Waiter, blockers: &[Blockers]) -> bool {
         self.purpose == LockPurpose::Lock
             && self.locks.core.lock_delay().is_none()
@@ -202,14 +202,8 @@ impl Request {
     /// Reads the queue, or its tail.
     async fn view(&self, waiter: &Entry) -> Result<View> {
         let scan = self.tail.map_or_else(Scan::default, |tail| tail.scan(waiter.created));
-        let mut pages = self.locks.core.raw_pages(&self.directory.range(), &scan, Deadline::new(self.timeout));
-        let mut listed = Vec::new();
-        let mut revision = Revision::ZERO;
-        while let Some(page) = pages.next().await.transpose()? {
-            listed.extend(page.entries);
-            revision = page.revision;
-        }
-        Ok(View::new(self.tail, &self.directory, waiter, (listed, revision)))
+        let listed = self.locks.core.entries(&self.directory.range(), &scan, Deadline::new(self.timeout)).await?;
+        Ok(View::new(self.tail, &self.directory, waiter, listed))
     }
 
     /// Returns what is left of a queue, if the store can tell that from the names alone.
@@ -257,8 +251,8 @@ impl Request {
         if self.wait.is_zero() {
             return Err(self.taken(&queue));
         }
-        // A blocker may leave its claim behind.
-        let then_holder = then_holder && queue.claims.is_empty();
+        // A blocker may leave its reservation behind.
+        let then_holder = then_holder && queue.reservations.is_empty();
         let farther = farther.map(|farther| *farther);
         Ok(Some(Behind { blockers: vec![blockers], farther, then_holder, queue, read_at: Instant::now() }))
     }
