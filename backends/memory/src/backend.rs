@@ -62,7 +62,7 @@ impl MemoryBackend {
     /// Opens a private store that uses `clock`.
     #[must_use]
     pub fn with_clock(config: &MemoryConfig, clock: Arc<dyn Clock>) -> Self {
-        Self { store: Arc::new(MemoryStore::new(config, clock)), gate: Arc::default() }
+        Self { store: MemoryStore::new(config, clock), gate: Arc::default() }
     }
 
     /// Opens the store with this name, which is shared within the process. If it doesn't exist, it is created from `config`.
@@ -85,7 +85,7 @@ impl Backend for MemoryBackend {
     }
 
     fn limits(&self) -> Limits {
-        self.store.limits().clone()
+        self.store.limits.clone()
     }
 
     async fn get(&self, key: &Key, read: &Read) -> Result<Fetched> {
@@ -99,7 +99,7 @@ impl Backend for MemoryBackend {
 
     async fn commit(&self, batch: &Batch) -> Result<Outcome> {
         self.gate.check()?;
-        check_batch(batch, self.store.limits())?;
+        check_batch(batch, &self.store.limits)?;
         self.store.commit(batch)
     }
 
@@ -131,7 +131,7 @@ impl Backend for MemoryBackend {
 
     async fn native_txn(&self, txn: &NativeTxn) -> Result<NativeReply> {
         self.gate.check()?;
-        check_txn(txn, self.store.limits())?;
+        check_txn(txn, &self.store.limits)?;
         self.store.write(|stage| stage.txn(txn))
     }
 
@@ -149,7 +149,7 @@ impl Backend for MemoryBackend {
     }
 
     fn details(&self) -> Vec<(&'static str, String)> {
-        vec![(details::STORE, format!("{:016x}", self.store.id()))]
+        vec![(details::STORE, format!("{:016x}", self.store.id))]
     }
 
     /// Closes this handle and ends its watches. Other handles of a shared store stay open.
@@ -165,7 +165,7 @@ impl AtOnce for MemoryBackend {
     }
 
     fn commit(&self, batch: &Batch) -> Option<Result<Outcome>> {
-        let checked = self.gate.check().and_then(|()| check_batch(batch, self.store.limits()));
+        let checked = self.gate.check().and_then(|()| check_batch(batch, &self.store.limits));
         Some(checked.and_then(|()| self.store.commit(batch)))
     }
 }

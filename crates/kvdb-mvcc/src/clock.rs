@@ -46,6 +46,8 @@ impl Clock for SystemClock {
 type Hook = Arc<dyn Fn() + Send + Sync>;
 
 /// A clock for tests that stands still until it is changed.
+#[derive(derive_more::Debug)]
+#[debug("ManualClock({:?})", self.now())]
 pub struct ManualClock {
     hands: Mutex<(Duration, SystemTime)>,
     hooks: Mutex<Vec<Hook>>,
@@ -102,12 +104,6 @@ impl Clock for ManualClock {
 
     fn on_change(&self, hook: Box<dyn Fn() + Send + Sync>) {
         self.hooks.lock().push(Arc::from(hook));
-    }
-}
-
-impl fmt::Debug for ManualClock {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("ManualClock").field(&self.now()).finish()
     }
 }
 

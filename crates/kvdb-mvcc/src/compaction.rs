@@ -154,7 +154,7 @@ impl<V: Payload> Mvcc<V> {
             if !seen.insert(entry.slot) {
                 continue;
             }
-            let Some(slot) = self.slot(entry.slot) else { continue };
+            let Some(slot) = self.slots.get(entry.slot) else { continue };
             let Pruned { older, last } = slot.chain.pruned(floor);
             let gone = slot.chain.older.iter().take(older).chain(last.then_some(&slot.chain.last));
             rows.extend(gone.map(|version| (version.meta.modified, version.meta.sub)));
@@ -167,7 +167,7 @@ impl<V: Payload> Mvcc<V> {
         while let Some(entry) = self.journal.front().copied().filter(|entry| entry.revision <= floor) {
             self.journal.pop_front();
             self.history_bytes -= u64::from(entry.frees);
-            let Some(Some(slot)) = self.slots.get_mut(entry.slot) else { continue };
+            let Some(slot) = self.slots.get_mut(entry.slot) else { continue };
             let Pruned { older, last } = slot.chain.pruned(floor);
             if last {
                 self.remove(entry.slot);

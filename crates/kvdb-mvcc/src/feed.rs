@@ -33,11 +33,11 @@ const QUIET: u64 = 1000;
 /// Returns `Compacted` or `FutureRevision` if `after` is not in the history, and `Closed` if the handle is closed. Also
 /// fails if the store cannot be read.
 pub fn watch<S: Store>(store: &Arc<S>, gate: &Gate, spec: &WatchSpec) -> Result<Feed> {
-    start(store, gate, spec, None)
+    watch_with_progress(store, gate, spec, None)
 }
 
-/// Like [`watch`], but sends `Progress` every `interval` while only other keys change. Use this if the reader may have to
-/// resume.
+/// Like [`watch`], but sends `Progress` at the interval `progress`, if there is one, while only other keys change. Use
+/// this if the reader may have to resume.
 ///
 /// # Errors
 /// Returns the same errors as [`watch`].
@@ -45,12 +45,8 @@ pub fn watch_with_progress<S: Store>(
     store: &Arc<S>,
     gate: &Gate,
     spec: &WatchSpec,
-    interval: Duration,
+    progress: Option<Duration>,
 ) -> Result<Feed> {
-    start(store, gate, spec, Some(interval))
-}
-
-fn start<S: Store>(store: &Arc<S>, gate: &Gate, spec: &WatchSpec, progress: Option<Duration>) -> Result<Feed> {
     gate.check()?;
     let closed = gate.subscribe();
     let (revision, subscriber) = store.read(|index, _| {

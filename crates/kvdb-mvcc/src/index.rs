@@ -6,7 +6,7 @@ use std::time::Duration;
 use kvdb_core::backend::{Bytes, Entry, Key, LeaseId, Revision};
 
 use crate::leases::Leases;
-use crate::mvcc::{Journaled, Meta, Mvcc, Payload, Version};
+use crate::mvcc::{Meta, Mvcc, Payload, Version};
 use crate::stage::{LeaseUpdate, Staged};
 use crate::watchers::Watchers;
 
@@ -84,7 +84,7 @@ impl<V: Payload> Index<V> {
         }
         for row in staged.rows {
             let slot = row.slot.or_else(|| self.mvcc.find(row.key.as_bytes()));
-            let before = slot.and_then(|id| self.mvcc.slot(id)).and_then(|slot| slot.chain.last.meta.lease);
+            let before = slot.and_then(|id| self.mvcc.slots.get(id)).and_then(|slot| slot.chain.last.meta.lease);
             if before != row.meta.lease {
                 if let Some(lease) = before {
                     self.leases.detach(lease, &row.key);
@@ -116,48 +116,28 @@ impl<V: Payload> Index<V> {
     /// because their key was overwritten or deleted at or below the compacted revision. This includes the deletion rows.
     pub fn restore_row(&mut self, key: Key, meta: Meta, state: Option<V>) -> Vec<(Revision, u32)> {
         let mvcc = &mut self.mvcc;
-        let mut garbage = Vec::new();
         let version = Version { meta, state };
-        let kept = meta.modified > mvcc.floor;
         let known = mvcc.find(key.as_bytes());
-        let frees = mvcc.replaced_size(known);
         mvcc.revision = mvcc.revision.max(meta.modified);
-        let id = match known {
-            Some(id) => {
-                let deleted = version.state.is_none();
-                if let Some(Some(slot)) = mvcc.slots.get_mut(id) {
-                    if kept {
-                        slot.chain.push(version);
-                    } else {
-                        let before = std::mem::replace(&mut slot.chain.last, version);
-                        garbage.push((before.meta.modified, before.meta.sub));
-                    }
-                }
-                if !kept && deleted {
-                    garbage.push((meta.modified, meta.sub));
-                    mvcc.remove(id);
-                }
-                id
-            }
-            None if !kept && version.state.is_none() => {
-                garbage.push((meta.modified, meta.sub));
-                return garbage;
-            }
-            None => mvcc.insert_unordered(key, version),
-        };
-        if kept {
-            mvcc.note(Journaled { revision: meta.modified, slot: id, frees });
+        if meta.modified > mvcc.floor {
+            mvcc.append(&key, known, version);
+            return Vec::new();
         }
-        garbage
+        // The history ends at the floor, so this row replaces the key's previous one.
+        let replaced = known.and_then(|id| mvcc.remove(id)).map(|chain| chain.last.meta);
+        let deletion = version.state.is_none().then_some(meta);
+        if deletion.is_none() {
+            mvcc.insert_unordered(key, version);
+        }
+        replaced.into_iter().chain(deletion).map(|row| (row.modified, row.sub)).collect()
     }
 
     /// Sorts the keys and attaches them to their leases, after the last row.
     ///
     /// Sorting a million keys in bulk takes a third as long as inserting them one by one.
     pub fn restored(&mut self) {
-        let slots = self.mvcc.slots.iter().enumerate();
-        self.mvcc.order = slots.filter_map(|(id, slot)| Some((slot.as_ref()?.key.clone(), id))).collect();
-        for slot in self.mvcc.slots.iter().flatten() {
+        self.mvcc.order = self.mvcc.slots.iter().map(|(id, slot)| (slot.key.clone(), id)).collect();
+        for (_, slot) in &self.mvcc.slots {
             let last = &slot.chain.last;
             if let (Some(lease), Some(_)) = (last.meta.lease, &last.state) {
                 self.leases.attach(lease, slot.key.clone());

@@ -152,7 +152,7 @@ impl<S: Store> Listing<S> {
             let last: Option<&Found<S::Value>> = found.last().filter(|_| stopped.is_break());
             let rest = last.map(|last| self.rest.beyond(last.key.clone(), self.scan.reverse));
             let more = rest.is_some() && found.len() < self.left && self.at.is_none();
-            let pin = more.then(|| mvcc.pins().hold(revision, now.saturating_add(self.store.list_life())));
+            let pin = more.then(|| mvcc.pins.hold(revision, now.saturating_add(self.store.list_life())));
             Ok(Rows { found, view: view.clone(), revision, rest, pin })
         })?
     }
@@ -163,7 +163,7 @@ impl<S: Store> Listing<S> {
         let (revision, pin) = self.store.read(|index, _| {
             let revision = self.shown(index.mvcc.revision());
             index.mvcc.check_readable(revision)?;
-            Ok::<_, Error>((revision, index.mvcc.pins().hold(revision, until)))
+            Ok::<_, Error>((revision, index.mvcc.pins.hold(revision, until)))
         })??;
         self.at = Some((revision, pin));
         let mut rest = Some(self.rest.clone());

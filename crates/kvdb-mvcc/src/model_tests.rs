@@ -18,7 +18,7 @@ impl Random {
 }
 
 #[derive(Clone, Debug)]
-enum Request {
+enum StagedCall {
     Commit(Batch),
     Revoke(LeaseId),
     KeepAlive(LeaseId),
@@ -33,11 +33,11 @@ fn lease(random: &mut Random) -> LeaseId {
     LeaseId::Number(1 + i64::try_from(random.below(4)).unwrap())
 }
 
-fn request(random: &mut Random, revision: u64) -> Request {
+fn request(random: &mut Random, revision: u64) -> StagedCall {
     match random.below(12) {
-        0 => return Request::Revoke(lease(random)),
-        1 => return Request::KeepAlive(lease(random)),
-        2 => return Request::Expire,
+        0 => return StagedCall::Revoke(lease(random)),
+        1 => return StagedCall::KeepAlive(lease(random)),
+        2 => return StagedCall::Expire,
         _ => {}
     }
     let mut batch = Batch::default();
@@ -70,15 +70,15 @@ fn request(random: &mut Random, revision: u64) -> Request {
         batch.ops.push(Op::DeleteRange { range: KeyRange::single(key(random)) });
         batch.ops.truncate(1 + usize::from(random.below(2) == 0));
     }
-    Request::Commit(batch)
+    StagedCall::Commit(batch)
 }
 
-fn ask(stage: &mut Stage<'_, Bytes>, request: &Request) -> String {
+fn ask(stage: &mut Stage<'_, Bytes>, request: &StagedCall) -> String {
     match request {
-        Request::Commit(batch) => shown(&stage.commit(batch)),
-        Request::Revoke(lease) => shown(&stage.revoke(lease)),
-        Request::KeepAlive(lease) => shown(&stage.keep_alive(lease)),
-        Request::Expire => {
+        StagedCall::Commit(batch) => shown(&stage.commit(batch)),
+        StagedCall::Revoke(lease) => shown(&stage.revoke(lease)),
+        StagedCall::KeepAlive(lease) => shown(&stage.keep_alive(lease)),
+        StagedCall::Expire => {
             stage.expire();
             String::new()
         }
@@ -135,7 +135,7 @@ fn a_group_has_the_same_result_as_its_requests_one_by_one() {
         let now = Duration::from_secs(random.below(3));
         for _ in 0..8 {
             let revision = grouped.mvcc.revision().get();
-            let group: Vec<Request> = (0..=random.below(5)).map(|_| request(&mut random, revision + 2)).collect();
+            let group: Vec<StagedCall> = (0..=random.below(5)).map(|_| request(&mut random, revision + 2)).collect();
             let mut stage = Stage::new(&grouped, now, &load);
             let together: Vec<String> = group.iter().map(|request| ask(&mut stage, request)).collect();
             let staged = stage.finish();
@@ -171,7 +171,7 @@ fn pruning_changes_nothing_that_can_still_be_read() {
             if random.below(5) == 0 {
                 let before = Revision::new(pruned.mvcc.revision().get().saturating_sub(random.below(6)));
                 let held = Revision::new(pruned.mvcc.compacted().get() + random.below(4));
-                let pin = (random.below(2) == 0).then(|| pruned.mvcc.pins().hold(held, Duration::MAX));
+                let pin = (random.below(2) == 0).then(|| pruned.mvcc.pins.hold(held, Duration::MAX));
                 let floor = pruned.mvcc.refuse_below(before, Duration::ZERO);
                 let rows = pruned.mvcc.prunable(floor).len();
                 let known = versions(&pruned);
@@ -186,5 +186,5 @@ fn pruning_changes_nothing_that_can_still_be_read() {
 }
 
 fn versions(index: &Index<Bytes>) -> usize {
-    index.mvcc.slots.iter().flatten().map(|slot| 1 + slot.chain.older.len()).sum()
+    index.mvcc.slots.iter().map(|(_, slot)| 1 + slot.chain.older.len()).sum()
 }

@@ -8,6 +8,7 @@ use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 
 use kvdb_core::backend::{Bytes, Error, ErrorKind, Key, KeyRange, Result, Revision};
+use slab::Slab;
 
 use crate::compaction::Pins;
 use crate::leases::LeaseNumber;
@@ -106,7 +107,8 @@ pub(crate) struct Journaled {
 /// A hash table serves point lookups. An ordered map serves lists, and is updated only when a key is added or removed. A
 /// journal of the retained changes serves watches and pruning. A key keeps its slot number while any of its versions is
 /// known, so the journal does not need to store keys.
-#[derive(Debug)]
+#[derive(derive_more::Debug)]
+#[debug("Mvcc {{ revision: {revision}, known_keys: {}, .. }}", table.len())]
 pub struct Mvcc<V> {
     pub(crate) revision: Revision,
     /// Reads and watches below this revision are refused.
@@ -115,13 +117,13 @@ pub struct Mvcc<V> {
     pub(crate) floor: Revision,
     pub(crate) table: Table,
     pub(crate) order: BTreeMap<Key, usize>,
-    pub(crate) slots: Vec<Option<Slot<V>>>,
-    pub(crate) free: Vec<usize>,
+    pub(crate) slots: Slab<Slot<V>>,
     pub(crate) journal: VecDeque<Journaled>,
     /// The sum of [`Journaled::frees`].
     pub(crate) history_bytes: u64,
     /// The sum of the lengths of the keys in `slots`.
     pub(crate) key_bytes: usize,
+    /// The revisions that lists and snapshots still need.
     pub(crate) pins: Arc<Pins>,
 }
 
@@ -134,8 +136,7 @@ impl<V> Default for Mvcc<V> {
             floor: Revision::ZERO,
             table: Table::default(),
             order: BTreeMap::new(),
-            slots: Vec::new(),
-            free: Vec::new(),
+            slots: Slab::new(),
             journal: VecDeque::new(),
             history_bytes: 0,
             key_bytes: 0,
@@ -157,12 +158,6 @@ impl<V: Payload> Mvcc<V> {
         self.compacted
     }
 
-    /// The revisions that lists and snapshots still need.
-    #[must_use]
-    pub fn pins(&self) -> &Arc<Pins> {
-        &self.pins
-    }
-
     /// The number of keys with any known version, including deleted keys that are still in the history.
     #[must_use]
     pub fn known_keys(&self) -> usize {
@@ -178,30 +173,30 @@ impl<V: Payload> Mvcc<V> {
     /// The size of all known versions: their keys, their values, and `overhead` bytes for each. Visits every key.
     #[must_use]
     pub fn known_bytes(&self, overhead: usize) -> u64 {
-        let of_slot = |slot: &Slot<V>| {
+        let of_slot = |(_, slot): (usize, &Slot<V>)| {
             let versions = slot.chain.older.iter().chain([&slot.chain.last]);
             let sizes = versions.map(|version| overhead + slot.key.len() + version.state.as_ref().map_or(0, V::size));
             sizes.map(|bytes| bytes as u64).sum::<u64>()
         };
-        self.slots.iter().flatten().map(of_slot).sum()
+        self.slots.iter().map(of_slot).sum()
     }
 
     /// Returns a key's slot and its latest version, which may be a deletion.
     pub(crate) fn head(&self, key: &[u8]) -> Option<(usize, &Version<V>)> {
         let id = self.find(key)?;
-        self.slot(id).map(|slot| (id, &slot.chain.last))
+        self.slots.get(id).map(|slot| (id, &slot.chain.last))
     }
 
     /// The slot of a key that has any known version.
     pub(crate) fn find(&self, key: &[u8]) -> Option<usize> {
-        let is_it = |id| self.slot(id).is_some_and(|slot| slot.key.as_bytes() == key);
+        let is_it = |id| self.slots.get(id).is_some_and(|slot| slot.key.as_bytes() == key);
         self.table.find(self.table.tag(key), is_it)
     }
 
     /// The version of a key at `revision`, if the key existed then.
     #[must_use]
     pub fn at(&self, key: &[u8], revision: Revision) -> Option<(&Key, &Version<V>)> {
-        let slot = self.slot(self.find(key)?)?;
+        let slot = self.slots.get(self.find(key)?)?;
         slot.chain.at(revision).filter(|version| version.state.is_some()).map(|version| (&slot.key, version))
     }
 
@@ -224,7 +219,7 @@ impl<V: Payload> Mvcc<V> {
         }
         let bounds: (Bound<&[u8]>, Bound<&[u8]>) =
             (range.start.as_ref().map(Key::as_bytes), range.end.as_ref().map(Key::as_bytes));
-        let mut one = |(key, id): (&Key, &usize)| match self.slot(*id).and_then(|slot| slot.chain.at(revision)) {
+        let mut one = |(key, id): (&Key, &usize)| match self.slots.get(*id).and_then(|slot| slot.chain.at(revision)) {
             Some(version) if version.state.is_some() => visit(key, version),
             _ => ControlFlow::Continue(()),
         };
@@ -237,7 +232,7 @@ impl<V: Payload> Mvcc<V> {
     /// # Errors
     /// Returns `Compacted` if the revision's history is gone, or `FutureRevision` if it is above the current revision.
     pub fn check_readable(&self, revision: Revision) -> Result<()> {
-        if revision < self.compacted && !(self.holds(revision) && self.pins.has(revision)) {
+        if revision < self.compacted && !(revision >= self.floor && self.pins.has(revision)) {
             return Err(Error::new(
                 ErrorKind::Compacted { oldest: self.compacted },
                 format!("the oldest revision that can be read is {}", self.compacted),
@@ -260,78 +255,53 @@ impl<V: Payload> Mvcc<V> {
         Ok(())
     }
 
-    /// Returns whether the state at `revision` is still complete. A reader may rely on this only if it has pinned the revision.
-    pub(crate) fn holds(&self, revision: Revision) -> bool {
-        revision >= self.floor
-    }
-
     /// Publishes one row. Rows must be pushed in revision order.
     pub(crate) fn push(&mut self, row: Row) {
         let Row { key, meta, value, slot } = row;
-        let version = Version { meta, state: value.map(V::of) };
         let known = slot.or_else(|| self.find(key.as_bytes()));
-        let frees = self.replaced_size(known);
-        let id = match known {
-            Some(id) => {
-                if let Some(Some(slot)) = self.slots.get_mut(id) {
-                    slot.chain.push(version);
-                }
-                id
-            }
-            None => {
-                let id = self.insert_unordered(key.clone(), version);
-                self.order.insert(key, id);
-                id
-            }
-        };
+        let id = self.append(&key, known, Version { meta, state: value.map(V::of) });
+        if known.is_none() {
+            self.order.insert(key, id);
+        }
         self.revision = meta.modified;
-        self.note(Journaled { revision: meta.modified, slot: id, frees });
     }
 
-    /// The bytes that a new version of the key in this slot adds to the history.
-    pub(crate) fn replaced_size(&self, slot: Option<usize>) -> u32 {
-        let last = slot.and_then(|id| self.slot(id)).and_then(|slot| slot.chain.last.state.as_ref());
-        let bytes = last.map_or(0, V::size) + size_of::<Version<V>>() + size_of::<Journaled>();
-        u32::try_from(bytes).unwrap_or(u32::MAX)
-    }
-
-    pub(crate) fn note(&mut self, change: Journaled) {
-        self.history_bytes += u64::from(change.frees);
-        self.journal.push_back(change);
+    /// Adds a key's newest version to its chain and to the journal, and returns the key's slot. `known` is that slot if
+    /// the key already has one. A new key is not inserted into `order`.
+    pub(crate) fn append(&mut self, key: &Key, known: Option<usize>, version: Version<V>) -> usize {
+        let revision = version.meta.modified;
+        let mut frees = size_of::<Version<V>>() + size_of::<Journaled>();
+        let slot = if let Some(id) = known
+            && let Some(slot) = self.slots.get_mut(id)
+        {
+            frees += slot.chain.last.state.as_ref().map_or(0, V::size);
+            slot.chain.push(version);
+            id
+        } else {
+            self.insert_unordered(key.clone(), version)
+        };
+        let frees = u32::try_from(frees).unwrap_or(u32::MAX);
+        self.history_bytes += u64::from(frees);
+        self.journal.push_back(Journaled { revision, slot, frees });
+        slot
     }
 
     /// Adds a new key without inserting it into `order`, and returns its slot.
     pub(crate) fn insert_unordered(&mut self, key: Key, version: Version<V>) -> usize {
         let tag = self.table.tag(key.as_bytes());
         self.key_bytes += key.len();
-        let slot = Some(Slot { key, chain: Chain { last: version, older: Vec::new() } });
-        let id = match self.free.pop() {
-            Some(id) => {
-                if let Some(place) = self.slots.get_mut(id) {
-                    *place = slot;
-                }
-                id
-            }
-            None => {
-                self.slots.push(slot);
-                self.slots.len() - 1
-            }
-        };
+        let id = self.slots.insert(Slot { key, chain: Chain { last: version, older: Vec::new() } });
         self.table.insert(tag, id);
         id
     }
 
-    pub(crate) fn remove(&mut self, id: usize) {
-        if let Some(slot) = self.slots.get_mut(id).and_then(Option::take) {
-            self.table.remove(self.table.tag(slot.key.as_bytes()), id);
-            self.order.remove(slot.key.as_bytes());
-            self.key_bytes -= slot.key.len();
-            self.free.push(id);
-        }
-    }
-
-    pub(crate) fn slot(&self, id: usize) -> Option<&Slot<V>> {
-        self.slots.get(id).and_then(Option::as_ref)
+    /// Removes a key with all of its versions, and returns them.
+    pub(crate) fn remove(&mut self, id: usize) -> Option<Chain<V>> {
+        let Slot { key, chain } = self.slots.try_remove(id)?;
+        self.table.remove(self.table.tag(key.as_bytes()), id);
+        self.order.remove(key.as_bytes());
+        self.key_bytes -= key.len();
+        Some(chain)
     }
 
     /// Returns the changes in `range` after `cursor`, in order, and the revision up to which they are complete. A
@@ -367,7 +337,7 @@ impl<V: Payload> Mvcc<V> {
     }
 
     fn change(&self, slot: usize, revision: Revision, range: &KeyRange) -> Option<KeyChange<V>> {
-        let slot = self.slot(slot)?;
+        let slot = self.slots.get(slot)?;
         if !range.contains(slot.key.as_bytes()) {
             return None;
         }

@@ -243,14 +243,10 @@ impl<'a, V: Payload> Stage<'a, V> {
     }
 
     fn prior(&self, key: &Key) -> Prior {
-        if let Some(place) = (!self.overlay.is_empty()).then(|| self.overlay.get(key)).flatten() {
-            let row = self.rows.get(*place);
-            let existing = row.filter(|row| row.value.is_some());
-            return Prior {
-                slot: row.and_then(|row| row.slot),
-                staged: Some(*place),
-                meta: existing.map(|row| row.meta),
-            };
+        if let Some(&place) = self.overlay.get(key)
+            && let Some(row) = self.rows.get(place)
+        {
+            return Prior { slot: row.slot, staged: Some(place), meta: row.value.is_some().then_some(row.meta) };
         }
         match self.index.mvcc.head(key.as_bytes()) {
             Some((slot, version)) => {

@@ -118,7 +118,7 @@ pub fn lease_info<S: Store>(store: &S, lease: &LeaseId) -> Result<LeaseInfo> {
 pub fn pin<S: Store>(store: &S) -> Option<backend::Pin> {
     let pinned = store.read(|index, _| {
         let revision = index.mvcc.revision();
-        backend::Pin { revision, hold: Box::new(index.mvcc.pins().hold(revision, Duration::MAX)) }
+        backend::Pin { revision, hold: Box::new(index.mvcc.pins.hold(revision, Duration::MAX)) }
     });
     pinned.ok()
 }

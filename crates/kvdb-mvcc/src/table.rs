@@ -38,17 +38,8 @@ impl Table {
 
     /// Returns the slot that has this tag and satisfies `is_it`.
     pub(crate) fn find(&self, tag: u32, mut is_it: impl FnMut(usize) -> bool) -> Option<usize> {
-        let mut at = self.home(tag)?;
-        loop {
-            let place = self.places.get(at)?;
-            if place.slot == EMPTY.slot {
-                return None;
-            }
-            if place.tag == tag && is_it(place.slot as usize) {
-                return Some(place.slot as usize);
-            }
-            at = self.after(at);
-        }
+        let tagged = self.run(self.home(tag)).filter(|place| place.tag == tag);
+        tagged.map(|place| place.slot as usize).find(|slot| is_it(*slot))
     }
 
     /// Adds a slot that is not in the table.
@@ -66,25 +57,18 @@ impl Table {
 
     /// Removes a slot.
     pub(crate) fn remove(&mut self, tag: u32, slot: usize) {
-        let Some(mut hole) = self.home(tag) else { return };
-        loop {
-            match self.places.get(hole) {
-                Some(place) if place.slot as usize == slot => break,
-                Some(place) if place.slot != EMPTY.slot => hole = self.after(hole),
-                _ => return,
-            }
-        }
+        let home = self.home(tag);
+        let Some(offset) = self.run(home).position(|place| place.slot as usize == slot) else { return };
+        let mut hole = self.wrap(home + offset);
         self.used -= 1;
         // Shift later entries back into the hole, but never before their home bucket, so that no lookup stops early.
-        let mut at = hole;
-        loop {
-            at = self.after(at);
-            let Some(place) = self.places.get(at).copied().filter(|place| place.slot != EMPTY.slot) else { break };
-            let Some(home) = self.home(place.tag) else { break };
-            if self.distance(home, at) >= self.distance(hole, at) {
+        let mut at = self.wrap(hole + 1);
+        while let Some(place) = self.occupied(at) {
+            if self.distance(self.home(place.tag), at) >= self.distance(hole, at) {
                 self.set(hole, place);
                 hole = at;
             }
+            at = self.wrap(at + 1);
         }
         self.set(hole, EMPTY);
     }
@@ -98,11 +82,17 @@ impl Table {
     }
 
     fn place(&mut self, place: Place) {
-        let Some(mut at) = self.home(place.tag) else { return };
-        while self.places.get(at).is_some_and(|there| there.slot != EMPTY.slot) {
-            at = self.after(at);
-        }
-        self.set(at, place);
+        let home = self.home(place.tag);
+        self.set(self.wrap(home + self.run(home).count()), place);
+    }
+
+    /// Returns the occupied buckets from `start` up to the next empty one. The load factor ensures that there is one.
+    fn run(&self, start: usize) -> impl Iterator<Item = Place> {
+        (start..).map_while(|at| self.occupied(self.wrap(at)))
+    }
+
+    fn occupied(&self, at: usize) -> Option<Place> {
+        self.places.get(at).copied().filter(|place| place.slot != EMPTY.slot)
     }
 
     fn set(&mut self, at: usize, place: Place) {
@@ -111,18 +101,18 @@ impl Table {
         }
     }
 
-    /// Returns a tag's home bucket, where probing starts. The tag's upper bits select it.
-    fn home(&self, tag: u32) -> Option<usize> {
-        let bits = self.places.len().checked_ilog2()?;
-        Some(((u64::from(tag) << bits) >> 32) as usize)
+    /// Returns a tag's home bucket, where a search starts. The tag's upper bits select it.
+    fn home(&self, tag: u32) -> usize {
+        ((u64::from(tag) * self.places.len() as u64) >> 32) as usize
     }
 
-    fn after(&self, at: usize) -> usize {
-        (at + 1) & (self.places.len().wrapping_sub(1))
+    /// Continues at the first bucket after the last one.
+    fn wrap(&self, at: usize) -> usize {
+        at & self.places.len().wrapping_sub(1)
     }
 
     fn distance(&self, from: usize, to: usize) -> usize {
-        to.wrapping_sub(from) & (self.places.len().wrapping_sub(1))
+        self.wrap(to.wrapping_sub(from))
     }
 }
 
@@ -132,7 +122,7 @@ mod tests {
 
     use super::*;
 
-    /// Compares the table with a model. Uses few distinct tags, so that probe sequences grow long and wrap around.
+    /// Compares the table with a model. Uses few distinct tags, so that runs of occupied buckets grow long and wrap around.
     fn check(seed: u64, tags: u64) {
         let mut state = seed;
         let mut random = move || {

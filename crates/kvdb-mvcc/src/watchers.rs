@@ -4,7 +4,6 @@
 //! is locked, and wakes the marked watches after unlocking it.
 
 use std::collections::{BTreeMap, HashMap};
-use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::task::{Context, Poll};
@@ -19,7 +18,8 @@ use crate::stage::Row;
 /// A store's watches, indexed by key so that a write wakes only the watches that it affects.
 ///
 /// [`Index::apply`](crate::Index::apply) marks them while the index is locked, and [`Watchers::wake`] wakes them afterwards.
-#[derive(Default)]
+#[derive(Default, derive_more::Debug)]
+#[debug("Watchers {{ count: {count:?}, .. }}")]
 pub struct Watchers {
     /// The number of subscribers, so that a store without any does not lock `subscribers`.
     count: AtomicUsize,
@@ -146,12 +146,6 @@ impl Subscribers {
 
     fn all(&self) -> impl Iterator<Item = &Arc<Mark>> {
         self.keys.values().chain(self.prefixes.values()).flatten().chain(&self.others)
-    }
-}
-
-impl fmt::Debug for Watchers {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Watchers").field("count", &self.count.load(Ordering::Relaxed)).finish_non_exhaustive()
     }
 }
 

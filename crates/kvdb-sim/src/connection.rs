@@ -191,12 +191,9 @@ impl Backend for Connection {
     }
 
     async fn watch(&self, spec: &WatchSpec) -> Result<Feed> {
+        let reports_progress = self.capabilities().contains(Capabilities::SHARED | Capabilities::WATCH_RESUME);
         let Feed { revision, mut changes } =
-            if self.capabilities().contains(Capabilities::SHARED | Capabilities::WATCH_RESUME) {
-                kvdb_mvcc::watch_with_progress(self.open()?, &self.gate, spec, PROGRESS)?
-            } else {
-                kvdb_mvcc::watch(self.open()?, &self.gate, spec)?
-            };
+            kvdb_mvcc::watch_with_progress(self.open()?, &self.gate, spec, reports_progress.then_some(PROGRESS))?;
         // A store without history starts in the past only if the range has not changed since.
         if spec.after.is_some() && !self.capabilities().contains(Capabilities::WATCH_RESUME) {
             let Some(progress @ Ok(Changes::Progress(_))) = changes.next().await else {

@@ -234,7 +234,7 @@ impl Backend for SharedBackend {
             Route::File(backend) => {
                 let state = Arc::clone(&self.state);
                 let corrected = move |error| wire::as_outage(state.of_file(error));
-                let feed = kvdb_mvcc::watch_with_progress(backend.store(), backend.gate(), spec, PROGRESS)
+                let feed = kvdb_mvcc::watch_with_progress(backend.store(), backend.gate(), spec, Some(PROGRESS))
                     .map_err(&corrected)?;
                 return Ok(Feed { revision: feed.revision, changes: feed.changes.map_err(corrected).boxed() });
             }

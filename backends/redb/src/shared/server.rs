@@ -266,7 +266,7 @@ async fn several(backend: Arc<RedbBackend>, call: Call) -> Result<BoxStream<'sta
         Call::List(range, scan) => Ok(backend.list(&range, &scan).map_ok(Reply::Page).boxed()),
         Call::Watch(spec) => {
             let gate: &Gate = backend.gate();
-            let feed = kvdb_mvcc::watch_with_progress(backend.store(), gate, &spec, PROGRESS)?;
+            let feed = kvdb_mvcc::watch_with_progress(backend.store(), gate, &spec, Some(PROGRESS))?;
             let changes = feed.changes.map_ok(Reply::Changes).map_err(wire::as_outage);
             Ok(stream::iter([Ok(Reply::Watching(feed.revision))]).chain(changes).boxed())
         }
