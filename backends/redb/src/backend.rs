@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Once};
+use std::thread::JoinHandle;
 use std::time::Duration;
 
 use kvdb_core::backend::{
@@ -10,6 +11,7 @@ use kvdb_core::backend::{
     Read, Registration, Result, Revision, Scan, WatchSpec, async_trait, check_batch, check_txn, inventory,
 };
 use kvdb_mvcc::{Clock, SystemClock};
+use parking_lot::Mutex;
 
 use crate::backup;
 use crate::config::RedbConfig;
@@ -17,9 +19,9 @@ use crate::error::Failure;
 use crate::file::{self, Opened};
 use crate::history::HistoryLimits;
 use crate::journal::Storage;
-use crate::request::{Request, has_write};
+use crate::request::{WriterRequest, has_write};
 use crate::store::FileStore;
-use crate::writer::{self, Thread};
+use crate::writer;
 
 pub(crate) const CAPABILITIES: Capabilities =
     kvdb_mvcc::CAPABILITIES.union(Capabilities::BACKUP).union(Capabilities::DURABLE);
@@ -88,9 +90,10 @@ fn check_exclusive(config: &RedbConfig) -> Result<()> {
 /// for that.
 #[derive(Debug)]
 pub struct RedbBackend {
-    store: Arc<FileStore>,
-    gate: Arc<Gate>,
-    thread: Thread,
+    pub(crate) store: Arc<FileStore>,
+    pub(crate) gate: Arc<Gate>,
+    /// The writer thread, until it is asked to end.
+    writer: Mutex<Option<JoinHandle<()>>>,
     /// See [`RedbConfig::copy`].
     is_copy: bool,
     history_limits: HistoryLimits,
@@ -119,16 +122,16 @@ impl RedbBackend {
     /// Same as [`RedbBackend::open`].
     pub async fn open_with_clock(path: impl AsRef<Path>, config: RedbConfig, clock: Arc<dyn Clock>) -> Result<Self> {
         check_exclusive(&config)?;
-        let path: PathBuf = path.as_ref().to_owned();
-        let (cache, create, at) = (config.cache_bytes, config.create, path.clone());
-        if config.copy {
-            let open = move || backup::open_copy(&at, cache).map_err(|error| Failure::from(&error));
-            let mut backend = Self::start(open, Some(path), config, clock).await?;
-            backend.is_copy = true;
-            return Ok(backend);
-        }
-        let lock = config.lock();
-        Self::start(move || file::open(&at, cache, create, lock), Some(path), config, clock).await
+        let path = path.as_ref().to_owned();
+        let at = path.clone();
+        let open = move |config: &RedbConfig| {
+            if config.copy {
+                backup::open_copy(&at, config.cache_bytes).map_err(|error| Failure::of_error(&error))
+            } else {
+                file::open(&at, config)
+            }
+        };
+        Self::start(open, Some(path), config, clock).await
     }
 
     /// Opens the store on custom storage instead of a file, for example to inject faults in a test.
@@ -137,19 +140,20 @@ impl RedbBackend {
     /// Same as [`RedbBackend::open`].
     pub async fn open_with(storage: impl Storage, config: RedbConfig, clock: Arc<dyn Clock>) -> Result<Self> {
         check_exclusive(&config)?;
-        let cache = config.cache_bytes;
-        Self::start(move || file::open_with(storage, cache), None, config, clock).await
+        Self::start(|config| file::open_with(storage, config.cache_bytes), None, config, clock).await
     }
 
     async fn start(
-        open: impl FnOnce() -> Result<Opened, Failure> + Send + 'static,
+        open: impl FnOnce(&RedbConfig) -> Result<Opened, Failure> + Send + 'static,
         path: Option<PathBuf>,
         config: RedbConfig,
         clock: Arc<dyn Clock>,
     ) -> Result<Self> {
         let history_limits = config.history_limits();
+        let is_copy = config.copy && path.is_some();
         let (store, thread) = writer::start(open, path, config, clock).await?;
-        Ok(Self { store, gate: Arc::default(), thread, is_copy: false, history_limits, first_write: Once::new() })
+        let writer = Mutex::new(Some(thread));
+        Ok(Self { store, gate: Arc::default(), writer, is_copy, history_limits, first_write: Once::new() })
     }
 
     /// Fails if the handle is closed or is a read-only copy.
@@ -164,13 +168,20 @@ impl RedbBackend {
     /// Queues this handle's history limits ahead of its first write. A peer's write must not call this.
     fn announce_write(&self) {
         if self.history_limits != HistoryLimits::default() {
-            self.first_write.call_once(|| self.store.queue().send(Request::DeferLimits(self.history_limits)));
+            self.first_write.call_once(|| _ = self.store.queue.send(WriterRequest::DeferLimits(self.history_limits)));
         }
+    }
+
+    /// Asks the writer thread to end. A later open of the same file in this process waits for that.
+    fn end_writer(&self) -> Option<JoinHandle<()>> {
+        let thread = self.writer.lock().take()?;
+        self.store.queue.send(WriterRequest::Close);
+        Some(thread)
     }
 
     /// Ends the writer thread, and waits until it has closed the file.
     pub(crate) async fn join_writer(&self) -> Result<()> {
-        if let Some(handle) = self.thread.end(&self.store) {
+        if let Some(handle) = self.end_writer() {
             let joined = tokio::task::spawn_blocking(move || handle.join()).await;
             if !matches!(joined, Ok(Ok(()))) {
                 return Err(Error::new(ErrorKind::Internal, "the writer thread broke off: report this"));
@@ -178,28 +189,18 @@ impl RedbBackend {
         }
         Ok(())
     }
-}
 
-/// Methods used by the owner of a shared file.
-#[cfg(unix)]
-impl RedbBackend {
-    /// See [`file::open_once`]. Fails if the file system has no locks, because every handle would become the owner.
+    /// Opens a shared file; see [`file::open_once`]. Sharing implies `require_lock`, so this fails if the file system has no
+    /// locks, where every handle would become the owner.
+    #[cfg(unix)]
     pub(crate) async fn open_if_free(
         path: &Path,
         config: RedbConfig,
         when_locked: impl FnOnce(&std::fs::File) -> Result<(), Failure> + Send + 'static,
     ) -> Result<Self> {
-        let (at, cache, create) = (path.to_owned(), config.cache_bytes, config.create);
-        let open = move || file::open_once(&at, cache, create, crate::journal::Lock::Required, when_locked);
+        let at = path.to_owned();
+        let open = move |config: &RedbConfig| file::open_once(&at, config, when_locked);
         Self::start(open, Some(path.to_owned()), config, Arc::new(SystemClock::default())).await
-    }
-
-    pub(crate) const fn store(&self) -> &Arc<FileStore> {
-        &self.store
-    }
-
-    pub(crate) fn gate(&self) -> &Gate {
-        &self.gate
     }
 }
 
@@ -207,7 +208,7 @@ impl Drop for RedbBackend {
     fn drop(&mut self) {
         self.gate.close();
         // The thread is not joined, because a drop must not wait for the disk.
-        drop(self.thread.end(&self.store));
+        drop(self.end_writer());
     }
 }
 
@@ -218,7 +219,7 @@ impl Backend for RedbBackend {
     }
 
     fn limits(&self) -> Limits {
-        self.store.limits().clone()
+        self.store.limits.clone()
     }
 
     async fn get(&self, key: &Key, read: &Read) -> Result<Fetched> {
@@ -232,7 +233,7 @@ impl Backend for RedbBackend {
 
     async fn commit(&self, batch: &Batch) -> Result<Outcome> {
         if batch.ops.is_empty() { self.gate.check() } else { self.check_write() }?;
-        check_batch(batch, self.store.limits())?;
+        check_batch(batch, &self.store.limits)?;
         if !batch.ops.is_empty() {
             self.announce_write();
         }
@@ -246,19 +247,21 @@ impl Backend for RedbBackend {
     async fn grant(&self, ttl: Duration) -> Result<(LeaseId, Duration)> {
         self.check_write()?;
         self.announce_write();
-        self.store.ask(|reply| Request::Grant { ttl, reply }).await
+        self.store.change_lease(move |stage| stage.grant(ttl)).await
     }
 
     async fn keep_alive(&self, lease: &LeaseId) -> Result<Duration> {
         self.check_write()?;
         self.announce_write();
-        self.store.ask(|reply| Request::KeepAlive { lease: lease.clone(), reply }).await
+        let lease = lease.clone();
+        self.store.change_lease(move |stage| stage.keep_alive(&lease)).await
     }
 
     async fn revoke(&self, lease: &LeaseId) -> Result<()> {
         self.check_write()?;
         self.announce_write();
-        self.store.ask(|reply| Request::Revoke { lease: lease.clone(), reply }).await
+        let lease = lease.clone();
+        self.store.change_lease(move |stage| stage.revoke(&lease)).await
     }
 
     async fn lease_info(&self, lease: &LeaseId) -> Result<LeaseInfo> {
@@ -268,7 +271,7 @@ impl Backend for RedbBackend {
 
     async fn native_txn(&self, txn: &NativeTxn) -> Result<NativeReply> {
         if has_write(txn) { self.check_write() } else { self.gate.check() }?;
-        check_txn(txn, self.store.limits())?;
+        check_txn(txn, &self.store.limits)?;
         if has_write(txn) {
             self.announce_write();
         }
@@ -277,7 +280,7 @@ impl Backend for RedbBackend {
 
     async fn compact(&self, before: Revision) -> Result<()> {
         self.check_write()?;
-        self.store.ask(|reply| Request::Compact { before, reply }).await
+        self.store.ask(|reply| WriterRequest::Compact(before, reply)).await
     }
 
     fn pin(&self) -> Option<Pin> {
@@ -298,7 +301,7 @@ impl Backend for RedbBackend {
     }
 
     fn details(&self) -> Vec<(&'static str, String)> {
-        self.store.facts().details()
+        self.store.facts.details()
     }
 
     /// Finishes the waiting requests and closes the file.

@@ -6,15 +6,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use kvdb_core::backend::{Error, ErrorKind, Result};
-use kvdb_mvcc::Store as _;
-use redb::{Database, ReadableTable as _};
+use kvdb_mvcc::{LeaseUpdate, Store as _};
+use redb::ReadableTable as _;
 use tempfile::NamedTempFile;
 
-use crate::error::Failure;
+use crate::error::{Failure, failed_at};
 use crate::file::Opened;
-use crate::format::{
-    FORMAT, LEASES, LOG, META, META_COMPACTED, META_EPOCH, META_FORMAT, META_REVISION, META_STORE, millis, since_epoch,
-};
+use crate::format::{FORMAT, LOG, META, META_COMPACTED, META_EPOCH, META_FORMAT, META_REVISION, META_STORE};
 use crate::store::FileStore;
 use crate::{config, file, group};
 
@@ -23,19 +21,16 @@ const CACHE_BYTES: usize = 16 << 20;
 /// Writes the store as it is now to a new file, including its history, history limits and leases.
 pub(crate) fn write(store: &FileStore, to: &Path) -> Result<()> {
     let target = Target::new(to)?;
-    write_into(store, target.reopen()?).map_err(|failure| failure.at(&to.display().to_string()).error())?;
+    let file = target.file.reopen().map_err(|source| failed_at(to, source))?;
+    write_into(store, file).map_err(|failure| failed_at(to, failure))?;
     target.finish()
-}
-
-fn write_into(store: &FileStore, file: File) -> Result<(), Failure> {
-    fill(store, &file::open_private(file, CACHE_BYTES)?.database)
 }
 
 /// Like [`write`], but writes to an anonymous file and returns it rewound.
 #[cfg(unix)]
 pub(crate) fn to_scratch(store: &FileStore) -> Result<File> {
     let mut file = scratch(0).map_err(in_scratch)?;
-    write_into(store, file.try_clone().map_err(in_scratch)?).map_err(|failure| failure.at(SCRATCH).error())?;
+    write_into(store, file.try_clone().map_err(in_scratch)?).map_err(in_scratch)?;
     io::Seek::rewind(&mut file).map_err(in_scratch)?;
     Ok(file)
 }
@@ -54,10 +49,8 @@ pub(crate) fn broke_off(source: tokio::task::JoinError) -> Error {
     Error::new(ErrorKind::Internal, "the backup broke off").with_source(source)
 }
 
-const SCRATCH: &str = "a temporary copy of the store";
-
-fn in_scratch(source: io::Error) -> Error {
-    Failure::of(redb::Error::Io(source)).at(SCRATCH).error()
+fn in_scratch(source: impl Into<Failure>) -> Error {
+    source.into().at("a temporary copy of the store").error()
 }
 
 /// Returns an anonymous file with room for `bytes`. Falls back to memory if the temporary directory is too full.
@@ -78,44 +71,38 @@ fn scratch(_bytes: u64) -> io::Result<File> {
     tempfile::tempfile()
 }
 
-fn fill(store: &FileStore, database: &Database) -> Result<(), Failure> {
+fn write_into(store: &FileStore, file: File) -> Result<(), Failure> {
+    let backup = file::open_private(file, CACHE_BYTES)?;
     let (view, (revision, compacted), leases) = store
         .read(|index, view| {
-            let leases: Vec<_> = index.leases.iter().collect();
-            (view.clone(), (index.mvcc.revision(), index.mvcc.compacted()), leases)
+            let leases = index.leases.iter().map(|(id, ttl, deadline)| LeaseUpdate::Set { id, ttl, deadline });
+            (view.clone(), (index.mvcc.revision(), index.mvcc.compacted()), Vec::from_iter(leases))
         })
         .map_err(|error| Failure::new(error.kind().clone(), error.message().to_owned()))?;
-    let mut transaction = database.begin_write().map_err(Failure::of)?;
-    group::set_durability(&mut transaction, config::Durability::Full)?;
+    let transaction = group::begin(&backup.database, config::Durability::Full)?;
     {
-        let facts = store.facts();
-        let mut meta = transaction.open_table(META).map_err(Failure::of)?;
+        let mut meta = transaction.open_table(META)?;
         for (name, number) in [
             (META_FORMAT, FORMAT),
-            (META_STORE, facts.store),
-            (META_EPOCH, facts.epoch),
+            (META_STORE, store.facts.store),
+            (META_EPOCH, store.facts.epoch),
             (META_COMPACTED, compacted.get().into()),
             (META_REVISION, revision.get().into()),
         ] {
-            meta.insert(name, number).map_err(Failure::of)?;
+            meta.insert(name, number)?;
         }
         let history_limits = store.shared().history_limits;
         history_limits.write(&mut meta)?;
-        let mut log = transaction.open_table(LOG).map_err(Failure::of)?;
-        let mut end = log.upper_bound_mut(std::ops::Bound::<(u64, u32)>::Unbounded).map_err(Failure::of)?;
-        for row in view.iter().map_err(Failure::of)? {
-            let (at, bytes) = row.map_err(Failure::of)?;
-            end.insert_before(at.value(), bytes.value()).map_err(Failure::of)?;
+        let mut log = transaction.open_table(LOG)?;
+        let mut end = log.upper_bound_mut(std::ops::Bound::<(u64, u32)>::Unbounded)?;
+        for row in view.iter()? {
+            let (at, bytes) = row?;
+            end.insert_before(at.value(), bytes.value())?;
         }
-        end.close().map_err(Failure::of)?;
-        let mut table = transaction.open_table(LEASES).map_err(Failure::of)?;
-        let (now, wall) = (store.clock().now(), since_epoch(store.clock().wall()));
-        for (id, ttl, deadline) in leases {
-            let at = wall.saturating_add(deadline.saturating_sub(now));
-            table.insert(id.get(), (millis(ttl), millis(at))).map_err(Failure::of)?;
-        }
+        end.close()?;
     }
-    transaction.commit().map_err(Failure::of)
+    group::write_leases(&transaction, &leases, store.clock())?;
+    transaction.commit().map_err(Failure::from)
 }
 
 /// Opens a private copy of a file that another process may have open. A copy made during a write can be corrupt, in which
@@ -127,25 +114,23 @@ pub(crate) fn open_copy(from: &Path, cache_bytes: usize) -> Result<Opened> {
     const TRIES: u32 = 20;
     let modified = || from.metadata().and_then(|found| found.modified()).ok();
     let mut before = None;
-    let reading = |source| failed_at(from, source);
+    let reading = |source: io::Error| failed_at(from, source);
     for tries in 1..=TRIES {
         let now = modified();
         let mut source = match File::open(from) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                return Err(Failure::new(ErrorKind::StoreNotFound, "there is no such file")
-                    .at(&from.display().to_string())
-                    .error());
+                return Err(failed_at(from, Failure::new(ErrorKind::StoreNotFound, "there is no such file")));
             }
             opened => opened.map_err(reading)?,
         };
         let mut file = scratch(source.metadata().map_err(reading)?.len()).map_err(in_scratch)?;
         io::copy(&mut source, &mut file).map_err(in_scratch)?;
         let Some(damage) = damage(file.try_clone().map_err(in_scratch)?)? else {
-            return file::open_private(file, cache_bytes).map_err(|failure| failure.at(SCRATCH).error());
+            return file::open_private(file, cache_bytes).map_err(in_scratch);
         };
         // The file has not changed since the last attempt began, so the next copy would be the same.
         if before.is_some() && modified() == before {
-            return Err(damage.at(&from.display().to_string()).error());
+            return Err(failed_at(from, damage));
         }
         before = now;
         std::thread::sleep(Duration::from_millis(10) * tries);
@@ -177,14 +162,8 @@ impl<'a> Target<'a> {
         if path.exists() {
             return Err(taken(path));
         }
-        let failed = |source| failed_at(path, source);
-        let file =
-            tempfile::Builder::new().prefix(".kvdb-backup-").tempfile_in(file::directory(path)).map_err(failed)?;
-        Ok(Self { file, path })
-    }
-
-    fn reopen(&self) -> Result<File> {
-        self.file.reopen().map_err(|source| failed_at(self.path, source))
+        let file = tempfile::Builder::new().prefix(".kvdb-backup-").tempfile_in(file::directory(path));
+        Ok(Self { file: file.map_err(|source| failed_at(path, source))?, path })
     }
 
     fn finish(self) -> Result<()> {
@@ -202,8 +181,4 @@ impl<'a> Target<'a> {
 
 fn taken(path: &Path) -> Error {
     Error::invalid(format!("there is a file at {} already: name a new one", path.display()))
-}
-
-fn failed_at(path: &Path, source: io::Error) -> Error {
-    Failure::of(source).at(&path.display().to_string()).error()
 }

@@ -190,9 +190,9 @@ impl DiskSpace {
 
 /// The bytes of all used pages. This reads the whole file, so call it only when the disk is nearly full.
 fn used_bytes(database: &Database) -> Result<u64, Failure> {
-    let transaction = database.begin_write().map_err(Failure::of)?;
-    let stats = transaction.stats().map_err(Failure::of)?;
-    transaction.abort().map_err(Failure::of)?;
+    let transaction = database.begin_write()?;
+    let stats = transaction.stats()?;
+    transaction.abort()?;
     Ok(stats.allocated_pages() * stats.page_size() as u64)
 }
 

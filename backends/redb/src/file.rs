@@ -3,19 +3,20 @@
 //! Only redb locks the file. On macOS, our own `flock` would conflict with redb's `F_OFD_SETLK`, even on the same
 //! descriptor.
 
-use std::collections::HashMap;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Seek};
+use std::mem::DropGuard;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, LazyLock, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use kvdb_core::backend::ErrorKind;
-use parking_lot::{Condvar, Mutex, MutexGuard};
+use parking_lot::{Condvar, Mutex};
 use redb::backends::FileBackend;
 use redb::{Builder, Database, DatabaseError, ReadableDatabase, StorageBackend, TableHandle};
 
+use crate::config::RedbConfig;
 use crate::error::Failure;
 use crate::format::{LEASES, LOG, META};
 use crate::journal::{Journaled, Lock, Storage};
@@ -51,7 +52,7 @@ impl Opened {
     /// Verifies all checksums. Without this, a copy of a live file or a flipped bit could silently lose keys.
     pub(crate) fn verify(&mut self) -> Result<(), Failure> {
         if !self.is_repaired {
-            self.database.check_integrity().map_err(Failure::of)?;
+            self.database.check_integrity()?;
         }
         watermark::lower_if_ahead(self)
     }
@@ -71,15 +72,19 @@ impl Opened {
 /// requests.
 const CLOSING: Duration = Duration::from_secs(5);
 
-/// Opens the database at `path` exclusively. With `create`, creates it if it is missing.
-pub(crate) fn open(path: &Path, cache_bytes: usize, create: bool, lock: Lock) -> Result<Opened, Failure> {
+/// Opens the database at `path` exclusively. With [`RedbConfig::create`], creates it if it is missing.
+pub(crate) fn open(path: &Path, config: &RedbConfig) -> Result<Opened, Failure> {
+    const RETRY_INTERVAL: Duration = Duration::from_millis(20);
     let until = Instant::now() + CLOSING;
+    let real_path = real(path);
+    // Whether another handle of this process has the file, which it may be closing.
+    let is_used_twice = |paths: &mut Vec<PathBuf>| paths.iter().filter(|other| **other == real_path).count() > 1;
     loop {
         // This is read before the attempt, because the other handle may close the file right after it.
-        let is_shared = Here::is_shared(path);
-        match open_once(path, cache_bytes, create, lock, |_| Ok(())) {
+        let is_shared = is_used_twice(&mut PATHS_IN_USE.lock());
+        match open_once(path, config, |_| Ok(())) {
             Err(failure) if *failure.kind() == ErrorKind::AlreadyOpen && is_shared && Instant::now() < until => {
-                Here::wait(path);
+                CLOSED.wait_while_for(&mut PATHS_IN_USE.lock(), is_used_twice, RETRY_INTERVAL);
             }
             opened => return opened,
         }
@@ -89,12 +94,12 @@ pub(crate) fn open(path: &Path, cache_bytes: usize, create: bool, lock: Lock) ->
 /// Opens the database without waiting, and calls `when_locked` as soon as this handle has the file's lock.
 pub(crate) fn open_once(
     path: &Path,
-    cache_bytes: usize,
-    create: bool,
-    lock: Lock,
+    config: &RedbConfig,
     when_locked: impl FnOnce(&File) -> Result<(), Failure> + Send + 'static,
 ) -> Result<Opened, Failure> {
-    let name = |failure: Failure| failure.at(&path.display().to_string());
+    let create = config.create;
+    let name = |failure: Failure| failure.at(path.display());
+    let failed = |source: io::Error| name(source.into());
     if let Some(found) = path.metadata().ok().filter(|found| !found.is_file()) {
         let what =
             if found.is_dir() { "it is a directory: name a file" } else { "it is not a regular file: name a file" };
@@ -102,16 +107,15 @@ pub(crate) fn open_once(
     }
     let file = open_file(path, create).map_err(|source| match source.kind() {
         io::ErrorKind::NotFound if !create => name(absent("there is no such file")),
-        _ => name(Failure::of(redb::Error::Io(source))),
+        _ => failed(source),
     })?;
-    let failed = |source| name(Failure::of(redb::Error::Io(source)));
     // Avoid even locking another program's file. Zeros are allowed, because redb writes a new file's magic bytes last.
     if start_of(&file).map_err(failed)?.iter().zip(MAGIC).any(|(found, magic)| ![0, *magic].contains(found)) {
         return Err(name(foreign(&file)));
     }
     let place = Place::new(path, &file).map_err(failed)?;
     let path = path.to_owned();
-    let opened = locked(&file, Some(place), cache_bytes, lock, move |file| {
+    let opened = locked(&file, Some(place), config.cache_bytes, config.lock(), move |file| {
         refuse_foreign(file, create)?;
         when_locked(file)?;
         if file.metadata().is_ok_and(|found| found.len() == 0) {
@@ -130,9 +134,8 @@ fn locked(
     lock: Lock,
     prepare: impl FnOnce(&File) -> Result<(), Failure> + Send + 'static,
 ) -> Result<Opened, Failure> {
-    let duplicate = || file.try_clone().map_err(redb::Error::Io).map_err(Failure::of);
-    let storage = Journaled::new(FileBackend::new(duplicate()?), place.clone());
-    let file = duplicate()?;
+    let storage = Journaled::new(FileBackend::new(file.try_clone()?), place.clone());
+    let file = file.try_clone()?;
     // redb can only propagate an `io::Error`, so keep the original failure here.
     let refusal = Arc::new(OnceLock::new());
     let noted = Arc::clone(&refusal);
@@ -140,7 +143,7 @@ fn locked(
         prepare(&file).map_err(|failure| io::Error::other(noted.get_or_init(|| failure).error()))
     });
     let opened = Opened::new(storage, place, cache_bytes);
-    opened.map_err(|error| refusal.get().cloned().unwrap_or_else(|| Failure::of(error)))
+    opened.map_err(|error| refusal.get().cloned().unwrap_or_else(|| Failure::from(error)))
 }
 
 /// Calls `act` while holding the file's lock. Does nothing if another handle holds it. Never reads or writes the file.
@@ -153,7 +156,7 @@ pub(crate) fn if_free(file: &File, act: impl FnOnce() + Send + 'static) {
 }
 
 pub(crate) fn open_with(storage: impl Storage, cache_bytes: usize) -> Result<Opened, Failure> {
-    Opened::new(Journaled::new(storage, None), None, cache_bytes).map_err(Failure::of)
+    Opened::new(Journaled::new(storage, None), None, cache_bytes).map_err(Failure::from)
 }
 
 /// Opens or creates a database in a private file, such as a copy.
@@ -189,10 +192,20 @@ const MAGIC: &[u8] = b"redb";
 
 /// Rejects a locked file that is not a database. This runs before redb reads the file, so another program's file is never
 /// modified. Without `create`, also rejects a file that never held any data.
+///
+/// Truncates the file if a kill or power cut interrupted its creation before the magic bytes were written. The caller must
+/// hold the lock, so that no other process can still be creating the file.
 fn refuse_foreign(file: &File, create: bool) -> Result<(), Failure> {
-    let start = start_of(file).map_err(redb::Error::Io).map_err(Failure::of)?;
-    let is_ours = start == MAGIC || (create && start.is_empty());
-    if is_ours || empty_if_unfinished(file, create)? { Ok(()) } else { Err(foreign(file)) }
+    let start = start_of(file)?;
+    if start == MAGIC || (create && start.is_empty()) {
+        Ok(())
+    } else if !is_unfinished(file)? {
+        Err(foreign(file))
+    } else if create {
+        Ok(file.set_len(0)?)
+    } else {
+        Err(absent("nothing was ever stored in the file"))
+    }
 }
 
 fn foreign(file: &File) -> Failure {
@@ -216,23 +229,6 @@ fn start_of(mut file: &File) -> io::Result<Vec<u8>> {
     file.rewind()?;
     file.take(MAGIC.len() as u64).read_to_end(&mut start)?;
     Ok(start)
-}
-
-/// Truncates the file and returns true if a kill or power cut interrupted its creation before the magic bytes were written.
-/// The caller must hold the lock, so that no other process can still be creating the file.
-///
-/// # Errors
-/// `StoreNotFound` for such a file without `create`.
-fn empty_if_unfinished(file: &File, create: bool) -> Result<bool, Failure> {
-    let failed = |error| Failure::of(redb::Error::Io(error));
-    let unfinished = is_unfinished(file).map_err(failed)?;
-    if unfinished && !create {
-        return Err(absent("nothing was ever stored in the file"));
-    }
-    if unfinished {
-        file.set_len(0).map_err(failed)?;
-    }
-    Ok(unfinished)
 }
 
 /// Whether a file has only zeros and perhaps a header without magic bytes, so that emptying it loses nothing.
@@ -261,10 +257,10 @@ fn is_unfinished(mut file: &File) -> io::Result<bool> {
 
 /// Whether a database is empty, so that a store may be created in it.
 pub(crate) fn is_empty(database: &Database) -> Result<bool, Failure> {
-    let transaction = database.begin_read().map_err(Failure::of)?;
+    let transaction = database.begin_read()?;
     let mut ours = 0;
-    let mut others = transaction.list_multimap_tables().map_err(Failure::of)?.count();
-    for table in transaction.list_tables().map_err(Failure::of)? {
+    let mut others = transaction.list_multimap_tables()?.count();
+    for table in transaction.list_tables()? {
         if [META.name(), LOG.name(), LEASES.name()].contains(&table.name()) {
             ours += 1;
         } else {
@@ -280,50 +276,23 @@ pub(crate) fn is_empty(database: &Database) -> Result<bool, Failure> {
     }
 }
 
-/// For each file, the number of handles in this process that have it open or are opening it.
-static HERE: LazyLock<(Mutex<HashMap<PathBuf, usize>>, Condvar)> = LazyLock::new(Default::default);
+/// Has one entry for each handle in this process that has a file open or is opening it.
+static PATHS_IN_USE: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
 
-/// A guard that counts one handle in [`HERE`] until it is dropped.
-#[derive(Debug)]
-pub(crate) struct Here(PathBuf);
+/// Notified when an entry is removed from [`PATHS_IN_USE`].
+static CLOSED: Condvar = Condvar::new();
 
-impl Here {
-    pub(crate) fn new(path: &Path) -> Self {
-        let path = real(path);
-        *here().entry(path.clone()).or_default() += 1;
-        Self(path)
-    }
-
-    /// Whether another handle of this process has the file, which it may be closing.
-    fn is_shared(path: &Path) -> bool {
-        here().get(&real(path)).is_some_and(|count| *count > 1)
-    }
-
-    /// Waits a moment, or until another handle has closed its file.
-    fn wait(path: &Path) {
-        const PAUSE: Duration = Duration::from_millis(20);
-        let path = real(path);
-        let shared = |table: &mut HashMap<PathBuf, usize>| table.get(&path).is_some_and(|count| *count > 1);
-        HERE.1.wait_while_for(&mut here(), shared, PAUSE);
-    }
-}
-
-impl Drop for Here {
-    fn drop(&mut self) {
-        let mut table = here();
-        if let Some(count) = table.get_mut(&self.0) {
-            *count -= 1;
-            if *count == 0 {
-                table.remove(&self.0);
-            }
+/// Lists a handle in [`PATHS_IN_USE`] until the returned guard is dropped.
+pub(crate) fn mark_in_use(path: &Path) -> impl Sized + use<> {
+    let path = real(path);
+    PATHS_IN_USE.lock().push(path.clone());
+    DropGuard::new(path, |path| {
+        let mut paths = PATHS_IN_USE.lock();
+        if let Some(entry) = paths.iter().position(|other| *other == path) {
+            paths.swap_remove(entry);
         }
-        drop(table);
-        HERE.1.notify_all();
-    }
-}
-
-fn here() -> MutexGuard<'static, HashMap<PathBuf, usize>> {
-    HERE.0.lock()
+        CLOSED.notify_all();
+    })
 }
 
 /// Canonicalizes the path's directory. The file itself does not have to exist.

@@ -1,19 +1,19 @@
 //! Group commit: all waiting requests become one transaction.
 
-use std::collections::HashMap;
+use std::collections::HashSet;
 use std::ops::Bound;
 
-use kvdb_core::backend::{Bytes, Error, Gate, Revision};
-use kvdb_mvcc::{Clock, Found, LeaseNumber, LeaseUpdate, Retention, Stage, Staged, Store};
+use kvdb_core::backend::{Bytes, Error, Revision};
+use kvdb_mvcc::{Clock, Found, LeaseUpdate, Retention, Stage, Staged, Store};
 use redb::{Database, ReadableDatabase, WriteTransaction};
 
-use crate::config;
+use crate::config::Durability;
 use crate::disk_space::deletion_bytes;
 use crate::error::Failure;
 use crate::file::Opened;
 use crate::format::{LEASES, LOG, META, META_COMPACTED, META_REVISION, Stored, encode, millis, since_epoch};
 use crate::history::HistoryLimits;
-use crate::request::{Request, Response};
+use crate::request::{Response, WriterRequest};
 use crate::store::{FileStore, LogView, Phase, read_value};
 use crate::watermark;
 
@@ -39,7 +39,7 @@ impl Plan {
 
     /// Rejects the plan's requests and discards its writes, but keeps its compaction and its history limits.
     pub(crate) fn refuse(self, store: &FileStore, why: fn() -> Error) -> Self {
-        self.responses.into_iter().for_each(|response| response.refuse(why()));
+        self.responses.into_iter().for_each(|response| response.send(Some(why())));
         // Leases must still expire. Expiry loads no values.
         let published = store.shared();
         let mut stage = Stage::new(&published.index, store.clock().now(), &|_| Ok(Bytes::new()));
@@ -69,41 +69,32 @@ struct Prune {
 pub(crate) fn evaluate(
     store: &FileStore,
     retention: Option<&mut Retention>,
-    requests: Vec<Request>,
+    requests: Vec<WriterRequest>,
     compactions: &mut Vec<Response>,
 ) -> Plan {
     let now = store.clock().now();
     let mut responses = Vec::with_capacity(requests.len());
     let due = retention.and_then(|retention| retention.due(&store.shared().index.mvcc, || now));
     let asked = requests.iter().filter_map(|request| match request {
-        Request::Compact { before, .. } => Some(*before),
+        WriterRequest::Compact(before, _) => Some(*before),
         _ => None,
     });
     let prune = prune(store, due.into_iter().chain(asked).collect());
     let published = store.shared();
-    let view = match &published.phase {
-        Phase::Open(view) => Some(view),
-        Phase::Failed(_) | Phase::Closed => None,
-    };
-    let load = |found: &Found<Stored>| match view {
-        Some(view) => read_value(view, &found.meta).map_err(|failure| failure.error()),
-        None => Err(Gate::closed_error()),
-    };
+    let load = |found: &Found<Stored>| read_value(published.view()?, &found.meta).map_err(|failure| failure.error());
     let mut stage = Stage::new(&published.index, now, &load);
     stage.expire();
     for request in requests {
-        responses.push(match request {
-            Request::Commit { batch, reply, room } => Response::new(reply, stage.commit(&batch)).holding(room),
-            Request::Txn { txn, reply, room } => Response::new(reply, stage.txn(&txn)).holding(room),
-            Request::Grant { ttl, reply } => Response::new(reply, stage.grant(ttl)),
-            Request::KeepAlive { lease, reply } => Response::new(reply, stage.keep_alive(&lease)),
-            Request::Revoke { lease, reply } => Response::new(reply, stage.revoke(&lease)),
-            Request::Compact { before, reply } => {
-                compactions.push(Response::new(reply, published.index.mvcc.check_not_future(before)));
-                continue;
+        match request {
+            WriterRequest::Stage(_, evaluate) => responses.push(evaluate(Ok(&mut stage))),
+            WriterRequest::Compact(before, reply) => {
+                compactions.push(Response::new(reply, published.index.mvcc.check_not_future(before), None));
             }
-            Request::RaiseLimits(_) | Request::DeferLimits(_) | Request::Wake | Request::Close => continue,
-        });
+            WriterRequest::RaiseLimits(_)
+            | WriterRequest::DeferLimits(_)
+            | WriterRequest::Wake
+            | WriterRequest::Close => {}
+        }
     }
     Plan { staged: stage.finish(), prune, limits: None, responses }
 }
@@ -116,8 +107,7 @@ fn prune(store: &FileStore, requested: Vec<Revision>) -> Option<Prune> {
     let mvcc = &mut published.index.mvcc;
     let before = requested.into_iter().filter(|before| *before <= mvcc.revision()).max()?;
     let floor = mvcc.refuse_below(before, now);
-    let (compacted, revision, rows) = (mvcc.compacted(), mvcc.revision(), mvcc.prunable(floor));
-    Some(Prune { floor, compacted, revision, rows })
+    Some(Prune { floor, compacted: mvcc.compacted(), revision: mvcc.revision(), rows: mvcc.prunable(floor) })
 }
 
 /// Writes a plan to disk, then publishes it, then sends the replies. The order matters: a write is neither visible nor
@@ -125,103 +115,80 @@ fn prune(store: &FileStore, requested: Vec<Revision>) -> Option<Prune> {
 pub(crate) fn carry_out(
     store: &FileStore,
     opened: &Opened,
-    durability: config::Durability,
-    plan: Plan,
+    durability: Durability,
+    mut plan: Plan,
 ) -> Result<(), Failure> {
-    let Plan { mut staged, prune, limits, responses } = plan;
-    let work = if staged.is_empty() && prune.is_none() && limits.is_none() {
-        Ok(None)
-    } else {
-        commit(&opened.database, durability, &staged, prune.as_ref(), limits, store.clock())
-            .and_then(|view| seal(opened, durability, &staged).map(|()| Some(view)))
-    };
-    match work {
-        Ok(view) => {
-            if let Some(view) = view {
-                restart_ttls(&mut staged, store.clock());
-                publish(store, view, Some(staged), prune);
+    if plan.writes() {
+        let view = match commit(opened, durability, &plan, store.clock()) {
+            Ok(view) => view,
+            Err(failure) => {
+                // The store is marked as failed before the replies are sent, so every later call fails, too.
+                store.end(Phase::Failed(failure.clone()));
+                plan.responses.into_iter().for_each(|response| response.send(Some(failure.ambiguous())));
+                return Err(failure);
             }
-            responses.into_iter().for_each(|response| response.send(None));
-            Ok(())
-        }
-        Err(failure) => {
-            // The store is marked as failed before the replies are sent, so every later call fails, too.
-            store.end(Phase::Failed(failure.clone()));
-            responses.into_iter().for_each(|response| response.send(Some(&failure)));
-            Err(failure)
-        }
+        };
+        restart_ttls(&mut plan.staged, store.clock());
+        publish(store, view, plan.staged, plan.prune);
     }
+    plan.responses.into_iter().for_each(|response| response.send(None));
+    Ok(())
 }
 
-fn commit(
-    database: &Database,
-    durability: config::Durability,
-    staged: &Staged,
-    prune: Option<&Prune>,
-    limits: Option<HistoryLimits>,
-    clock: &dyn Clock,
-) -> Result<LogView, Failure> {
-    let mut transaction = database.begin_write().map_err(Failure::of)?;
-    set_durability(&mut transaction, durability)?;
-    write(&transaction, staged, prune.map_or(&[], |prune| &prune.rows), clock)?;
-    if let Some(prune) = prune {
-        let mut meta = transaction.open_table(META).map_err(Failure::of)?;
-        meta.insert(META_COMPACTED, u128::from(prune.compacted.get())).map_err(Failure::of)?;
-        meta.insert(META_REVISION, u128::from(prune.revision.get())).map_err(Failure::of)?;
+/// Commits a plan, and makes the commit ready to be acknowledged. Returns the view that includes it.
+fn commit(opened: &Opened, durability: Durability, plan: &Plan, clock: &dyn Clock) -> Result<LogView, Failure> {
+    let transaction = begin(&opened.database, durability)?;
+    write(&transaction, &plan.staged, plan.prune.as_ref().map_or(&[], |prune| &prune.rows), clock)?;
+    if let Some(prune) = &plan.prune {
+        let mut meta = transaction.open_table(META)?;
+        meta.insert(META_COMPACTED, u128::from(prune.compacted.get()))?;
+        meta.insert(META_REVISION, u128::from(prune.revision.get()))?;
     }
-    if let Some(limits) = limits {
-        limits.write(&mut transaction.open_table(META).map_err(Failure::of)?)?;
+    if let Some(limits) = plan.limits {
+        limits.write(&mut transaction.open_table(META)?)?;
     }
-    transaction.commit().map_err(Failure::of)?;
-    view(database)
-}
-
-/// Makes a commit ready to be acknowledged.
-fn seal(opened: &Opened, durability: config::Durability, staged: &Staged) -> Result<(), Failure> {
+    transaction.commit()?;
+    let view = view(&opened.database)?;
     opened.seal()?;
-    match staged.rows.last() {
-        Some(row) if durability == config::Durability::Full => watermark::set(opened, row.meta.modified.get()),
-        _ => Ok(()),
+    if let Some(row) = plan.staged.rows.last().filter(|_| durability == Durability::Full) {
+        watermark::set(opened, row.meta.modified.get())?;
     }
+    Ok(view)
 }
 
 /// Syncs everything that was committed so far.
 pub(crate) fn sync(database: &Database) -> Result<(), Failure> {
-    let mut transaction = database.begin_write().map_err(Failure::of)?;
-    set_durability(&mut transaction, config::Durability::Full)?;
-    transaction.commit().map_err(Failure::of)
+    Ok(begin(database, Durability::Full)?.commit()?)
 }
 
 /// Removes rows, and lets the file reuse their pages.
 pub(crate) fn remove(store: &FileStore, database: &Database, rows: &[(Revision, u32)]) -> Result<(), Failure> {
-    let transaction = database.begin_write().map_err(Failure::of)?;
+    let transaction = database.begin_write()?;
     write(&transaction, &Staged::default(), rows, store.clock())?;
-    transaction.commit().map_err(Failure::of)?;
+    transaction.commit()?;
     // redb frees a page one commit after its last view is dropped.
     for _ in 0..2 {
         sync(database)?;
-        publish(store, view(database)?, None, None);
+        publish(store, view(database)?, Staged::default(), None);
     }
     Ok(())
 }
 
 /// Returns a view of the log as of the last commit.
 pub(crate) fn view(database: &Database) -> Result<LogView, Failure> {
-    let transaction = database.begin_read().map_err(Failure::of)?;
-    Ok(LogView::new(transaction.open_table(LOG).map_err(Failure::of)?))
+    let transaction = database.begin_read()?;
+    Ok(LogView::new(transaction.open_table(LOG)?))
 }
 
-pub(crate) fn set_durability(
-    transaction: &mut WriteTransaction,
-    durability: config::Durability,
-) -> Result<(), Failure> {
+pub(crate) fn begin(database: &Database, durability: Durability) -> Result<WriteTransaction, Failure> {
+    let mut transaction = database.begin_write()?;
     // Leave redb's two-phase commit and quick repair off. Together they double the cost of a write, and opening checks the
     // whole file anyway.
-    let durability = match durability {
-        config::Durability::Full => redb::Durability::Immediate,
-        config::Durability::None => redb::Durability::None,
-    };
-    transaction.set_durability(durability).map_err(Failure::of)
+    transaction.set_durability(match durability {
+        Durability::Full => redb::Durability::Immediate,
+        Durability::None => redb::Durability::None,
+    })?;
+    Ok(transaction)
 }
 
 /// Writes rows and leases into the tables and deletes the rows in `garbage`.
@@ -232,23 +199,21 @@ pub(crate) fn write(
     clock: &dyn Clock,
 ) -> Result<(), Failure> {
     if !staged.rows.is_empty() || !garbage.is_empty() {
-        let mut log = transaction.open_table(LOG).map_err(Failure::of)?;
+        let mut log = transaction.open_table(LOG)?;
         if !staged.rows.is_empty() {
             // Appending through a cursor is up to three times as fast as individual inserts.
-            let mut cursor = log.upper_bound_mut(Bound::<(u64, u32)>::Unbounded).map_err(Failure::of)?;
+            let mut cursor = log.upper_bound_mut(Bound::<(u64, u32)>::Unbounded)?;
             let mut buffer = Vec::new();
             for row in &staged.rows {
                 encode(row, &mut buffer);
-                cursor
-                    .insert_before((row.meta.modified.get(), row.meta.sub), buffer.as_slice())
-                    .map_err(Failure::of)?;
+                cursor.insert_before((row.meta.modified.get(), row.meta.sub), buffer.as_slice())?;
             }
-            cursor.close().map_err(Failure::of)?;
+            cursor.close()?;
         }
         let mut garbage = garbage.to_vec();
         garbage.sort_unstable();
         for (revision, sub) in garbage {
-            log.remove((revision.get(), sub)).map_err(Failure::of)?;
+            log.remove((revision.get(), sub))?;
         }
     }
     if !staged.leases.is_empty() {
@@ -257,28 +222,24 @@ pub(crate) fn write(
     Ok(())
 }
 
-fn write_leases(transaction: &WriteTransaction, updates: &[LeaseUpdate], clock: &dyn Clock) -> Result<(), Failure> {
-    let mut table = transaction.open_table(LEASES).map_err(Failure::of)?;
+pub(crate) fn write_leases(
+    transaction: &WriteTransaction,
+    updates: &[LeaseUpdate],
+    clock: &dyn Clock,
+) -> Result<(), Failure> {
+    let mut table = transaction.open_table(LEASES)?;
     let (now, wall) = (clock.now(), since_epoch(clock.wall()));
-    // Coalesce each lease's updates, so that many keep-alives write one row.
-    let mut last: HashMap<LeaseNumber, Option<(u64, u64)>> = HashMap::new();
-    for update in updates {
+    // Write only each lease's last update, so that many keep-alives write one row.
+    let mut written = HashSet::new();
+    for update in updates.iter().rev() {
         match *update {
-            LeaseUpdate::Set { id, ttl, deadline } => {
+            LeaseUpdate::Set { id, ttl, deadline } if written.insert(id) => {
                 let at = wall.saturating_add(deadline.saturating_sub(now));
-                last.insert(id, Some((millis(ttl), millis(at))));
+                table.insert(id.get(), (millis(ttl), millis(at)))?;
             }
-            LeaseUpdate::Remove(id) => {
-                last.insert(id, None);
-            }
+            LeaseUpdate::Remove(id) if written.insert(id) => drop(table.remove(id.get())?),
+            LeaseUpdate::Set { .. } | LeaseUpdate::Remove(_) => {}
         }
-    }
-    for (id, times) in last {
-        match times {
-            Some(times) => table.insert(id.get(), times).map(drop),
-            None => table.remove(id.get()).map(drop),
-        }
-        .map_err(Failure::of)?;
     }
     Ok(())
 }
@@ -297,11 +258,9 @@ fn restart_ttls(staged: &mut Staged, clock: &dyn Clock) {
 }
 
 /// Makes what is on disk visible to readers and watches.
-fn publish(store: &FileStore, view: LogView, staged: Option<Staged>, prune: Option<Prune>) {
+fn publish(store: &FileStore, view: LogView, staged: Staged, prune: Option<Prune>) {
     let mut published = store.exclusive();
-    if let Some(staged) = staged {
-        published.index.apply(staged);
-    }
+    published.index.apply(staged);
     if let Some(prune) = prune {
         published.index.mvcc.prune(prune.floor);
     }
@@ -312,5 +271,5 @@ fn publish(store: &FileStore, view: LogView, staged: Option<Staged>, prune: Opti
     drop(published);
     // Dropping a view returns pages to the file, so do it outside the lock.
     drop(old);
-    store.watchers().wake();
+    store.watchers.wake();
 }

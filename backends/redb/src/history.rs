@@ -32,7 +32,7 @@ fn kept(limit: Option<u64>) -> Option<u64> {
 impl HistoryLimits {
     pub(crate) fn read(meta: &Table<'_, &str, u128>) -> Result<Self, Failure> {
         let limit = |name| -> Result<_, Failure> {
-            let number = meta.get(name).map_err(Failure::of)?;
+            let number = meta.get(name)?;
             Ok(number.map(|number| u64::try_from(number.value()).unwrap_or(u64::MAX)))
         };
         Ok(Self {
@@ -50,7 +50,7 @@ impl HistoryLimits {
         ];
         for (name, limit) in limits {
             if let Some(limit) = limit {
-                meta.insert(name, u128::from(limit)).map_err(Failure::of)?;
+                meta.insert(name, u128::from(limit))?;
             }
         }
         Ok(())

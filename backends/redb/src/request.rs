@@ -2,47 +2,25 @@
 
 use std::sync::Arc;
 use std::sync::mpsc;
-use std::time::Duration;
 
-use kvdb_core::backend::{
-    Batch, Bytes, Error, LeaseId, NativeOp, NativeReply, NativeTxn, Op, Outcome, Result, Revision,
-};
+use kvdb_core::backend::{Batch, Bytes, Error, NativeOp, NativeTxn, Op, Result, Revision};
+use kvdb_mvcc::Stage;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
-use crate::error::Failure;
+use crate::format::Stored;
 use crate::history::HistoryLimits;
 
 /// Where the result goes. If the caller has cancelled, the request is still carried out.
 pub(crate) type Reply<T> = oneshot::Sender<Result<T>>;
 
-#[derive(Debug)]
-pub(crate) enum Request {
-    Commit {
-        batch: Batch,
-        reply: Reply<Outcome>,
-        room: OwnedSemaphorePermit,
-    },
-    Txn {
-        txn: NativeTxn,
-        reply: Reply<NativeReply>,
-        room: OwnedSemaphorePermit,
-    },
-    Grant {
-        ttl: Duration,
-        reply: Reply<(LeaseId, Duration)>,
-    },
-    KeepAlive {
-        lease: LeaseId,
-        reply: Reply<Duration>,
-    },
-    Revoke {
-        lease: LeaseId,
-        reply: Reply<()>,
-    },
-    Compact {
-        before: Revision,
-        reply: Reply<()>,
-    },
+/// Runs a call on the group's stage. Given an error instead of a stage, it responds with that error.
+type Evaluate = Box<dyn FnOnce(Result<&mut Stage<'_, Stored>>) -> Response + Send>;
+
+pub(crate) enum WriterRequest {
+    /// A batch, a transaction or a change of a lease.
+    Stage(Effect, Evaluate),
+    /// Drop the history before this revision.
+    Compact(Revision, Reply<()>),
     /// A peer with these history limits has connected.
     #[cfg_attr(not(unix), expect(dead_code, reason = "only a shared file has peers"))]
     RaiseLimits(HistoryLimits),
@@ -57,68 +35,65 @@ pub(crate) enum Request {
 /// A row's overhead: its header and its share of the branch pages.
 const ROW: usize = 128;
 
-impl Request {
-    /// Estimates how many bytes the request adds to the file. Deletions and lease requests count as 0.
-    pub(crate) fn adds(&self) -> u64 {
-        let put = |op: &Op| if matches!(op, Op::Put { .. }) { size(op) + ROW } else { 0 };
-        let bytes = match self {
-            Self::Commit { batch, .. } => batch.ops.iter().map(put).sum(),
-            Self::Txn { txn, .. } => txn_size(txn),
-            _ => 0,
-        };
-        bytes as u64
+/// What the writer thread must know about a call before it evaluates the call.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Effect {
+    /// The estimated number of bytes that the call adds to the file. Deletions and lease requests count as 0.
+    pub(crate) adds: u64,
+    /// Whether the call changes a key or a lease.
+    pub(crate) is_write: bool,
+}
+
+impl Effect {
+    pub(crate) const OF_LEASE: Self = Self { adds: 0, is_write: true };
+
+    pub(crate) fn of_batch(batch: &Batch) -> Self {
+        let puts = batch.ops.iter().filter(|op| matches!(op, Op::Put { .. }));
+        Self { adds: puts.map(|put| (size(put) + ROW) as u64).sum(), is_write: !batch.ops.is_empty() }
     }
 
-    /// Returns whether the request changes a key or a lease.
-    pub(crate) fn is_write(&self) -> bool {
+    pub(crate) fn of_txn(txn: &NativeTxn) -> Self {
+        Self { adds: txn_size(txn) as u64, is_write: has_write(txn) }
+    }
+}
+
+impl WriterRequest {
+    pub(crate) fn effect(&self) -> Effect {
+        if let Self::Stage(effect, _) = self { *effect } else { Effect::default() }
+    }
+
+    /// Fails the request without running it.
+    pub(crate) fn refuse(self, error: Error) {
         match self {
-            Self::Commit { batch, .. } => !batch.ops.is_empty(),
-            Self::Txn { txn, .. } => has_write(txn),
-            Self::Grant { .. } | Self::KeepAlive { .. } | Self::Revoke { .. } => true,
-            Self::Compact { .. } | Self::RaiseLimits(_) | Self::DeferLimits(_) | Self::Wake | Self::Close => false,
+            Self::Stage(_, evaluate) => evaluate(Err(error)).send(None),
+            Self::Compact(_, reply) => drop(reply.send(Err(error))),
+            Self::RaiseLimits(_) | Self::DeferLimits(_) | Self::Wake | Self::Close => {}
         }
     }
 }
 
-type Sender = Box<dyn FnOnce(Option<Error>)>;
-
 /// The result of a request, to be sent once its group is on disk.
-pub(crate) struct Response {
-    send: Sender,
-    room: Option<OwnedSemaphorePermit>,
-}
+pub(crate) struct Response(Box<dyn FnOnce(Option<Error>)>);
 
 impl Response {
-    /// Sends an error instead of the result, because nothing was written.
-    pub(crate) fn refuse(self, error: Error) {
-        (self.send)(Some(error));
-    }
-
-    pub(crate) fn new<T: 'static>(reply: Reply<T>, result: Result<T>) -> Self {
-        let send = Box::new(move |error: Option<Error>| {
+    /// Holds the queue permit `room` until the result is sent, because the request uses memory until then.
+    pub(crate) fn new<T: 'static>(reply: Reply<T>, result: Result<T>, room: Option<OwnedSemaphorePermit>) -> Self {
+        Self(Box::new(move |error| {
+            drop(room);
             // Fails if the caller has cancelled.
             drop(reply.send(error.map_or(result, Err)));
-        });
-        Self { send, room: None }
+        }))
     }
 
-    /// Holds the queue permit until the result is sent, because the request uses memory until then.
-    pub(crate) fn holding(mut self, room: OwnedSemaphorePermit) -> Self {
-        self.room = Some(room);
-        self
-    }
-
-    /// Sends the result, or `failure` if the group failed.
-    pub(crate) fn send(self, failure: Option<&Failure>) {
-        drop(self.room);
-        (self.send)(failure.map(Failure::ambiguous));
+    /// Sends the result, or `error` in its place if the group was refused or has failed.
+    pub(crate) fn send(self, error: Option<Error>) {
+        self.0(error);
     }
 }
 
 /// The queue's sending half. The queue is bounded by total bytes.
-#[derive(Debug)]
 pub(crate) struct Queue {
-    sender: mpsc::Sender<Request>,
+    sender: mpsc::Sender<WriterRequest>,
     room: Arc<Semaphore>,
     size: u32,
 }
@@ -126,48 +101,22 @@ pub(crate) struct Queue {
 /// Bytes per permit. Permits cover more than one byte because they are acquired as a `u32`.
 const UNIT: usize = 1024;
 
-/// Why a request got no result.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Lost {
-    /// The thread never received it.
-    Unsent,
-    /// The thread ended while it had the request.
-    InFlight,
-}
-
 impl Queue {
-    pub(crate) fn new(bytes: usize) -> (Self, mpsc::Receiver<Request>) {
+    pub(crate) fn new(bytes: usize) -> (Self, mpsc::Receiver<WriterRequest>) {
         let (sender, receiver) = mpsc::channel();
         let size = u32::try_from((bytes / UNIT).max(1)).unwrap_or(u32::MAX);
         (Self { sender, room: Arc::new(Semaphore::new(size as usize)), size }, receiver)
     }
 
-    /// Waits for queue space, enqueues the batch, and waits for its outcome. If the future is dropped before the batch is
-    /// queued, nothing is written. If it is dropped later, the whole batch still runs.
-    pub(crate) async fn commit(&self, batch: &Batch) -> Result<Result<Outcome>, Lost> {
-        let room = self.room_for(batch.ops.iter().map(size).sum()).await?;
-        self.ask(|reply| Request::Commit { batch: batch.clone(), reply, room }).await
-    }
-
-    pub(crate) async fn txn(&self, txn: &NativeTxn) -> Result<Result<NativeReply>, Lost> {
-        let room = self.room_for(txn_size(txn)).await?;
-        self.ask(|reply| Request::Txn { txn: txn.clone(), reply, room }).await
-    }
-
-    async fn room_for(&self, bytes: usize) -> Result<OwnedSemaphorePermit, Lost> {
+    /// Waits until the queue has space for `bytes`. Returns `None` if the queue is closed.
+    pub(crate) async fn room_for(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
         let wanted = u32::try_from(1 + bytes / UNIT).unwrap_or(u32::MAX).min(self.size);
-        Arc::clone(&self.room).acquire_many_owned(wanted).await.map_err(|_| Lost::Unsent)
+        Arc::clone(&self.room).acquire_many_owned(wanted).await.ok()
     }
 
-    pub(crate) async fn ask<T>(&self, request: impl FnOnce(Reply<T>) -> Request) -> Result<Result<T>, Lost> {
-        let (reply, receiver) = oneshot::channel();
-        self.sender.send(request(reply)).map_err(|_| Lost::Unsent)?;
-        receiver.await.map_err(|_| Lost::InFlight)
-    }
-
-    pub(crate) fn send(&self, request: Request) {
-        // Fails if the thread has ended.
-        let _ = self.sender.send(request);
+    /// Returns false if the thread has ended.
+    pub(crate) fn send(&self, request: WriterRequest) -> bool {
+        self.sender.send(request).is_ok()
     }
 
     /// Rejects new writes and those waiting for queue space.
@@ -176,7 +125,7 @@ impl Queue {
     }
 }
 
-fn size(op: &Op) -> usize {
+pub(crate) fn size(op: &Op) -> usize {
     match op {
         Op::Put { key, value, .. } => key.len() + value.len(),
         Op::Delete { key, .. } => key.len(),
@@ -184,7 +133,7 @@ fn size(op: &Op) -> usize {
     }
 }
 
-fn txn_size(txn: &NativeTxn) -> usize {
+pub(crate) fn txn_size(txn: &NativeTxn) -> usize {
     let ops = txn.then.iter().chain(&txn.otherwise).map(|op| match op {
         NativeOp::Write(put @ Op::Put { .. }) => size(put) + ROW,
         NativeOp::PutKeeping { key, value, .. } => key.len() + value.as_ref().map_or(0, Bytes::len) + ROW,
@@ -200,16 +149,4 @@ pub(crate) fn has_write(txn: &NativeTxn) -> bool {
         NativeOp::Txn(nested) => has_write(nested),
         NativeOp::Get { .. } | NativeOp::List { .. } => false,
     })
-}
-
-/// Fails a request without running it.
-pub(crate) fn refuse(request: Request, why: impl Fn() -> Error) {
-    match request {
-        Request::Txn { reply, .. } => drop(reply.send(Err(why()))),
-        Request::Commit { reply, .. } => drop(reply.send(Err(why()))),
-        Request::Grant { reply, .. } => drop(reply.send(Err(why()))),
-        Request::KeepAlive { reply, .. } => drop(reply.send(Err(why()))),
-        Request::Revoke { reply, .. } | Request::Compact { reply, .. } => drop(reply.send(Err(why()))),
-        Request::RaiseLimits(_) | Request::DeferLimits(_) | Request::Wake | Request::Close => {}
-    }
 }

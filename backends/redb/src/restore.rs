@@ -29,9 +29,8 @@ pub(crate) struct Restored {
 /// history limits to `own_limits`.
 pub(crate) fn restore(database: &Database, own_limits: HistoryLimits, clock: &dyn Clock) -> Result<Restored, Failure> {
     let fresh = file::is_empty(database)?;
-    let mut transaction = database.begin_write().map_err(Failure::of)?;
     // Always sync, regardless of the configured durability, because an epoch must never be reused.
-    group::set_durability(&mut transaction, config::Durability::Full)?;
+    let transaction = group::begin(database, config::Durability::Full)?;
     let (facts, revision, compacted) = meta(&transaction, fresh)?;
     let history_limits = raise_history_limits(&transaction, own_limits)?;
     let mut index = Index::restore(revision, compacted);
@@ -43,30 +42,30 @@ pub(crate) fn restore(database: &Database, own_limits: HistoryLimits, clock: &dy
     stage.expire();
     let staged = stage.finish();
     group::write(&transaction, &staged, &[], clock)?;
-    transaction.commit().map_err(Failure::of)?;
+    transaction.commit()?;
     index.apply(staged);
     Ok(Restored { index, facts, history_limits, garbage })
 }
 
 fn raise_history_limits(transaction: &WriteTransaction, own: HistoryLimits) -> Result<HistoryLimits, Failure> {
-    let mut meta = transaction.open_table(META).map_err(Failure::of)?;
+    let mut meta = transaction.open_table(META)?;
     let limits = HistoryLimits::read(&meta)?.raised_to(own);
     limits.write(&mut meta)?;
     Ok(limits)
 }
 
 fn meta(transaction: &WriteTransaction, fresh: bool) -> Result<(Facts, Revision, Revision), Failure> {
-    let mut meta = transaction.open_table(META).map_err(Failure::of)?;
+    let mut meta = transaction.open_table(META)?;
     if fresh {
         let store = rand::random::<u128>();
         let first =
             [(META_FORMAT, FORMAT), (META_STORE, store), (META_EPOCH, 0), (META_COMPACTED, 0), (META_REVISION, 1)];
         for (name, number) in first {
-            meta.insert(name, number).map_err(Failure::of)?;
+            meta.insert(name, number)?;
         }
     }
     let number = |name: &str| -> Result<u128, Failure> {
-        match meta.get(name).map_err(Failure::of)? {
+        match meta.get(name)? {
             Some(number) => Ok(number.value()),
             None => Err(Failure::corrupt(format!(
                 "`{name}` is missing: it is not a kvdb store, or is corrupt; restore it from a copy, or move it away"
@@ -86,16 +85,16 @@ fn meta(transaction: &WriteTransaction, fresh: bool) -> Result<(Facts, Revision,
     };
     let (last, compacted) = (revision(META_REVISION)?, revision(META_COMPACTED)?);
     let facts = Facts { path: None, store: number(META_STORE)?, epoch: number(META_EPOCH)?.saturating_add(1) };
-    meta.insert(META_EPOCH, facts.epoch).map_err(Failure::of)?;
+    meta.insert(META_EPOCH, facts.epoch)?;
     Ok((facts, last, compacted))
 }
 
 /// Fills the index. Returns the rows that compaction had to leave because they were being read.
 fn read_log(transaction: &WriteTransaction, index: &mut Index<Stored>) -> Result<Garbage, Failure> {
-    let log = transaction.open_table(LOG).map_err(Failure::of)?;
+    let log = transaction.open_table(LOG)?;
     let mut garbage = Vec::new();
-    for row in log.iter().map_err(Failure::of)? {
-        let (at, bytes) = row.map_err(Failure::of)?;
+    for row in log.iter()? {
+        let (at, bytes) = row?;
         let row = decode(at.value(), bytes.value())?;
         let state = row.value.map(|value| Stored::of_len(value.len()));
         garbage.extend(index.restore_row(Key::copy_from(row.key), row.meta, state));
@@ -105,10 +104,10 @@ fn read_log(transaction: &WriteTransaction, index: &mut Index<Stored>) -> Result
 
 /// Loads the leases, converting their deadlines from the wall clock to the monotonic clock.
 fn read_leases(transaction: &WriteTransaction, index: &mut Index<Stored>, clock: &dyn Clock) -> Result<(), Failure> {
-    let table = transaction.open_table(LEASES).map_err(Failure::of)?;
+    let table = transaction.open_table(LEASES)?;
     let (now, wall) = (clock.now(), since_epoch(clock.wall()));
-    for row in table.iter().map_err(Failure::of)? {
-        let (id, times) = row.map_err(Failure::of)?;
+    for row in table.iter()? {
+        let (id, times) = row?;
         let (ttl, deadline) = times.value();
         let (ttl, deadline) = (Duration::from_millis(ttl), Duration::from_millis(deadline));
         let Some(id) = LeaseNumber::new(id.value()) else { continue };

@@ -1,6 +1,5 @@
 //! A cache of small values.
 
-use std::fmt;
 use std::sync::OnceLock;
 
 use kvdb_core::backend::Bytes;
@@ -26,12 +25,6 @@ type Chunk = Box<[Mutex<Option<Cached>>]>;
 struct Cached {
     at: (u64, u32),
     value: Bytes,
-}
-
-impl fmt::Debug for RowCache {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("RowCache").field("rows", &(self.chunks.len() * CHUNK)).finish()
-    }
 }
 
 impl RowCache {

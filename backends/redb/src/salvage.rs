@@ -7,7 +7,7 @@ use kvdb_core::registry::Salvage;
 use kvdb_core::{ErrorKind, Result};
 
 use crate::backend::DEFAULT_PATH;
-use crate::error::Failure;
+use crate::error::failed_at;
 use crate::file::sync_name;
 
 /// Parts of the messages about an intact file of another program or another release.
@@ -24,7 +24,7 @@ pub(crate) const SALVAGE: Salvage = Salvage {
 
 /// Renames the file itself rather than a link to it, so that the new store gets the same place.
 fn set_aside(path: &Path, suffix: &str) -> Result<String> {
-    let failed = |source| Failure::of(redb::Error::Io(source)).at(&path.display().to_string()).error();
+    let failed = |source: std::io::Error| failed_at(path, source);
     let file = path.canonicalize().map_err(failed)?;
     let mut name = OsString::from(&file);
     name.push(format!(".{suffix}"));

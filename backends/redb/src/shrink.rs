@@ -109,7 +109,7 @@ fn compact(database: &mut Database) -> Result<bool, Failure> {
             Err(CompactionError::TransactionInProgress) if Instant::now() < until => {
                 std::thread::sleep(Duration::from_millis(1));
             }
-            Err(CompactionError::Storage(error)) => return Err(Failure::of(error)),
+            Err(CompactionError::Storage(error)) => return Err(Failure::from(error)),
             Err(_) => return Ok(false),
         }
     }

@@ -1,21 +1,20 @@
 //! The store behind a handle.
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use kvdb_core::backend::details;
 use kvdb_core::backend::{Batch, Bytes, Error, ErrorKind, Gate, Limits, NativeReply, NativeTxn, Outcome, Result};
-use kvdb_mvcc::{Clock, Index, Meta, Store, Watchers};
+use kvdb_mvcc::{Clock, Index, Meta, Stage, Store, Watchers};
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use redb::{ReadOnlyTable, ReadableTable as _};
-use tokio::sync::watch;
+use tokio::sync::{OwnedSemaphorePermit, oneshot, watch};
 
 use crate::config::RedbConfig;
 use crate::error::Failure;
 use crate::format::{FORMAT, Stored, value_of};
 use crate::history::HistoryLimits;
-use crate::request::{Lost, Queue, Reply, Request};
+use crate::request::{Effect, Queue, Reply, Response, WriterRequest, size, txn_size};
 use crate::row_cache::RowCache;
 
 /// A snapshot of the log after a commit. Readers load values from it on their own thread without locking. That takes 0.5 to
@@ -26,15 +25,17 @@ pub(crate) type LogView = Arc<ReadOnlyTable<(u64, u32), &'static [u8]>>;
 ///
 /// `published` is the only lock, and only the writer thread takes it for writing. It publishes a commit in a brief critical
 /// section after the data is on disk. Readers never read the file while holding the lock.
+#[derive(derive_more::Debug)]
+#[debug("FileStore({facts:?}, {:?})", published.read().index.mvcc)]
 pub(crate) struct FileStore {
     published: RwLock<Published>,
     rows: RowCache,
-    watchers: Arc<Watchers>,
+    pub(crate) watchers: Arc<Watchers>,
     clock: Arc<dyn Clock>,
-    queue: Queue,
-    limits: Limits,
+    pub(crate) queue: Queue,
+    pub(crate) limits: Limits,
     list_life: Duration,
-    facts: Facts,
+    pub(crate) facts: Facts,
     ended: watch::Sender<bool>,
 }
 
@@ -44,6 +45,17 @@ pub(crate) struct Published {
     pub(crate) phase: Phase,
     /// The limits that a backup records.
     pub(crate) history_limits: HistoryLimits,
+}
+
+impl Published {
+    /// Fails once the store has ended.
+    pub(crate) fn view(&self) -> Result<&LogView> {
+        match &self.phase {
+            Phase::Open(view) => Ok(view),
+            Phase::Failed(failure) => Err(failure.error()),
+            Phase::Closed => Err(Gate::closed_error()),
+        }
+    }
 }
 
 pub(crate) enum Phase {
@@ -71,29 +83,17 @@ impl Facts {
     }
 }
 
-impl fmt::Debug for FileStore {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let published = self.shared();
-        f.debug_struct("FileStore")
-            .field("facts", &self.facts)
-            .field("revision", &published.index.mvcc.revision())
-            .field("known_keys", &published.index.mvcc.known_keys())
-            .finish_non_exhaustive()
-    }
-}
-
 impl FileStore {
     pub(crate) fn new(
         config: &RedbConfig,
         clock: Arc<dyn Clock>,
         queue: Queue,
         facts: Facts,
-        history_limits: HistoryLimits,
-        (index, view): (Index<Stored>, LogView),
+        first: Published,
     ) -> Self {
         Self {
-            watchers: Arc::clone(&index.watchers),
-            published: RwLock::new(Published { index, phase: Phase::Open(view), history_limits }),
+            watchers: Arc::clone(&first.index.watchers),
+            published: RwLock::new(first),
             rows: RowCache::new(config.cached_rows),
             clock,
             queue,
@@ -104,40 +104,69 @@ impl FileStore {
         }
     }
 
-    pub(crate) fn limits(&self) -> &Limits {
-        &self.limits
-    }
-
-    pub(crate) fn facts(&self) -> &Facts {
-        &self.facts
-    }
-
-    pub(crate) fn watchers(&self) -> &Watchers {
-        &self.watchers
-    }
-
-    pub(crate) fn queue(&self) -> &Queue {
-        &self.queue
-    }
-
+    /// Waits for queue space, enqueues the batch, and waits for its outcome. If the future is dropped before the batch is
+    /// queued, nothing is written. If it is dropped later, the whole batch still runs.
     pub(crate) async fn commit(&self, batch: &Batch) -> Result<Outcome> {
-        self.queue.commit(batch).await.unwrap_or_else(|lost| Err(self.lost(lost)))
+        let room = self.room_for(batch.ops.iter().map(size).sum()).await?;
+        let batch = batch.clone();
+        self.stage(Effect::of_batch(&batch), Some(room), move |stage| stage.commit(&batch)).await
     }
 
     pub(crate) async fn txn(&self, txn: &NativeTxn) -> Result<NativeReply> {
-        self.queue.txn(txn).await.unwrap_or_else(|lost| Err(self.lost(lost)))
+        let room = self.room_for(txn_size(txn)).await?;
+        let txn = txn.clone();
+        self.stage(Effect::of_txn(&txn), Some(room), move |stage| stage.txn(&txn)).await
     }
 
-    pub(crate) async fn ask<T>(&self, request: impl FnOnce(Reply<T>) -> Request) -> Result<T> {
-        self.queue.ask(request).await.unwrap_or_else(|lost| Err(self.lost(lost)))
+    /// Grants, renews or revokes a lease. This never waits for queue space.
+    pub(crate) async fn change_lease<T: Send + 'static>(
+        &self,
+        change: impl FnOnce(&mut Stage<'_, Stored>) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        self.stage(Effect::OF_LEASE, None, change).await
     }
 
-    fn lost(&self, lost: Lost) -> Error {
-        match (&self.shared().phase, lost) {
-            (Phase::Failed(failure), Lost::Unsent) => failure.error(),
-            (Phase::Failed(failure), Lost::InFlight) => failure.ambiguous(),
-            (Phase::Closed, _) => Gate::closed_error(),
-            (Phase::Open(_), _) => Error::new(ErrorKind::Internal, "the writer thread is gone: open the file again"),
+    /// Has the writer thread run `call` on the stage of its next group, and waits until that group is on disk.
+    async fn stage<T: Send + 'static>(
+        &self,
+        effect: Effect,
+        room: Option<OwnedSemaphorePermit>,
+        call: impl FnOnce(&mut Stage<'_, Stored>) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let request =
+            |reply| WriterRequest::Stage(effect, Box::new(|stage| Response::new(reply, stage.and_then(call), room)));
+        self.ask(request).await
+    }
+
+    async fn room_for(&self, bytes: usize) -> Result<OwnedSemaphorePermit> {
+        self.queue.room_for(bytes).await.ok_or_else(|| self.lost(Failure::error))
+    }
+
+    pub(crate) async fn ask<T>(&self, request: impl FnOnce(Reply<T>) -> WriterRequest) -> Result<T> {
+        let (reply, result) = oneshot::channel();
+        if !self.queue.send(request(reply)) {
+            return Err(self.lost(Failure::error));
+        }
+        // If the thread ends while it has the request, the request may have reached the disk.
+        result.await.map_err(|_| self.lost(Failure::ambiguous))?
+    }
+
+    /// Returns the error for a request that got no result because the writer thread has ended.
+    fn lost(&self, if_failed: fn(&Failure) -> Error) -> Error {
+        match &self.shared().phase {
+            Phase::Failed(failure) => if_failed(failure),
+            Phase::Closed => Gate::closed_error(),
+            Phase::Open(_) => Error::new(ErrorKind::Internal, "the writer thread is gone: open the file again"),
+        }
+    }
+
+    /// Returns a function that makes the writer thread check the clock and the file. It does not keep the store alive.
+    pub(crate) fn waker(self: &Arc<Self>) -> impl Fn() + Send + Sync + use<> {
+        let store = Arc::downgrade(self);
+        move || {
+            if let Some(store) = store.upgrade() {
+                store.queue.send(WriterRequest::Wake);
+            }
         }
     }
 
@@ -188,11 +217,7 @@ impl Store for FileStore {
 
     fn read<R>(&self, query: impl FnOnce(&Index<Stored>, &LogView) -> R) -> Result<R> {
         let published = self.shared();
-        match &published.phase {
-            Phase::Open(view) => Ok(query(&published.index, view)),
-            Phase::Failed(failure) => Err(failure.error()),
-            Phase::Closed => Err(Gate::closed_error()),
-        }
+        Ok(query(&published.index, published.view()?))
     }
 
     fn load(&self, view: &LogView, meta: &Meta, _: Stored) -> Result<Bytes> {
@@ -217,7 +242,7 @@ impl Store for FileStore {
 /// Reads the value of a version from the log.
 pub(crate) fn read_value(view: &LogView, meta: &Meta) -> Result<Bytes, Failure> {
     let at = (meta.modified.get(), meta.sub);
-    match view.get(at).map_err(Failure::of)? {
+    match view.get(at)? {
         Some(row) => value_of(at, row.value()),
         None => {
             Err(Failure::corrupt(format!("row {}.{} of the log is missing: restore the file from a copy", at.0, at.1)))

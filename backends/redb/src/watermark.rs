@@ -31,7 +31,7 @@ fn read(storage: &dyn StorageBackend) -> io::Result<Option<u64>> {
 
 /// Notes that `revision` is on disk.
 pub(crate) fn set(opened: &Opened, revision: u64) -> Result<(), Failure> {
-    opened.storage.write(OFFSET, encode(revision).as_flattened()).map_err(Failure::of)
+    opened.storage.write(OFFSET, encode(revision).as_flattened()).map_err(Failure::from)
 }
 
 /// Fails if recovering a crashed file would leave it behind its watermark. Call this before anything is written, because
@@ -58,8 +58,8 @@ pub(crate) fn check(trial: Trial<impl StorageBackend>) -> io::Result<()> {
 /// Lowers a watermark that is ahead of an accepted file, so that the file is not refused after its next crash. A release
 /// without watermarks leaves such a file if it drops a damaged commit and then closes the file.
 pub(crate) fn lower_if_ahead(opened: &Opened) -> Result<(), Failure> {
-    let Some(watermark) = read(&*opened.storage).map_err(Failure::of)? else { return Ok(()) };
-    let revision = revision(&opened.database).map_err(Failure::of)?;
+    let Some(watermark) = read(&*opened.storage)? else { return Ok(()) };
+    let revision = revision(&opened.database)?;
     if revision < watermark { set(opened, revision) } else { Ok(()) }
 }
 

@@ -1,6 +1,7 @@
 //! The writer thread, which owns the database: it opens the file, serves the queue and closes the file.
 
 use std::cmp::Reverse;
+use std::mem::DropGuard;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -10,21 +11,18 @@ use std::time::{Duration, Instant};
 
 use kvdb_core::backend::{Error, ErrorKind, Gate, Result};
 use kvdb_mvcc::{Clock, Store};
-use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::config::{Durability, RedbConfig};
 use crate::disk_space::{DiskSpace, deletion_bytes};
 use crate::error::Failure;
-use crate::file::{Here, Opened};
+use crate::file::{self, Opened};
 use crate::group::{self, Garbage};
 use crate::history::History;
-#[cfg(target_os = "linux")]
-use crate::place::notice::Notice;
-use crate::request::{Queue, Request, Response, refuse};
+use crate::request::{Queue, Response, WriterRequest};
 use crate::restore::{Restored, restore};
 use crate::shrink::{Shrinker, shrink};
-use crate::store::{FileStore, Phase};
+use crate::store::{FileStore, Phase, Published};
 
 /// The file is synced after this many transactions without a sync, so that it can reuse freed pages.
 const UNSYNCED: u32 = 1024;
@@ -32,23 +30,18 @@ const UNSYNCED: u32 = 1024;
 /// The longest that a transaction stays unsynced. Until it is synced, a crash loses it and a copy of the file lacks it.
 const SYNC_DELAY: Duration = Duration::from_secs(1);
 
-#[derive(Debug)]
-pub(crate) struct Thread {
-    handle: Mutex<Option<JoinHandle<()>>>,
-}
-
 /// Starts the thread, which opens the database and then serves the queue.
 pub(crate) async fn start(
-    open: impl FnOnce() -> Result<Opened, Failure> + Send + 'static,
+    open: impl FnOnce(&RedbConfig) -> Result<Opened, Failure> + Send + 'static,
     path: Option<PathBuf>,
     config: RedbConfig,
     clock: Arc<dyn Clock>,
-) -> Result<(Arc<FileStore>, Thread)> {
+) -> Result<(Arc<FileStore>, JoinHandle<()>)> {
     let (ready, opened) = oneshot::channel();
     let name = path.as_ref().map(|path| path.display().to_string());
     let work = move || {
         // Held until the file is closed.
-        let _here = path.as_deref().map(Here::new);
+        let _in_use = path.as_deref().map(file::mark_in_use);
         let writer = catch_unwind(AssertUnwindSafe(|| Writer::open(open, name.as_deref(), &config, clock)));
         let writer = writer.unwrap_or_else(|_| {
             let place = name.as_deref().unwrap_or("the storage");
@@ -58,9 +51,11 @@ pub(crate) async fn start(
         });
         match writer {
             Ok(writer) => {
-                // If the caller has cancelled the open, the file is closed again.
-                let arriving = Arriving { store: Arc::clone(&writer.store), has_arrived: false };
-                if ready.send(Ok(arriving)).is_ok() {
+                // If the caller has cancelled the open, the file is closed again. The guard covers a cancellation after the
+                // store was sent to the caller, but before it was received.
+                let store =
+                    DropGuard::new(Arc::clone(&writer.store), |store| _ = store.queue.send(WriterRequest::Close));
+                if ready.send(Ok(store)).is_ok() {
                     writer.serve();
                 }
             }
@@ -71,39 +66,15 @@ pub(crate) async fn start(
         .name("kvdb-redb-writer".to_owned())
         .spawn(work)
         .map_err(|source| Error::new(ErrorKind::Unavailable, "no thread for the store").with_source(source))?;
-    let mut arriving: Arriving =
+    let store =
         opened.await.map_err(|_| Error::new(ErrorKind::Internal, "the writer thread ended while opening"))??;
-    arriving.has_arrived = true;
-    Ok((Arc::clone(&arriving.store), Thread { handle: Mutex::new(Some(handle)) }))
-}
-
-/// Stops the writer thread if the open is cancelled after the store was sent to the caller but before it was received.
-struct Arriving {
-    store: Arc<FileStore>,
-    has_arrived: bool,
-}
-
-impl Drop for Arriving {
-    fn drop(&mut self) {
-        if !self.has_arrived {
-            self.store.queue().send(Request::Close);
-        }
-    }
-}
-
-impl Thread {
-    /// Asks the thread to end. A later open of the same file in this process waits for that.
-    pub(crate) fn end(&self, store: &FileStore) -> Option<JoinHandle<()>> {
-        let handle = self.handle.lock().take()?;
-        store.queue().send(Request::Close);
-        Some(handle)
-    }
+    Ok((DropGuard::dismiss(store), handle))
 }
 
 struct Writer {
     opened: Opened,
     store: Arc<FileStore>,
-    queue: Receiver<Request>,
+    queue: Receiver<WriterRequest>,
     history: History,
     durability: Durability,
     /// Transactions since the last sync, with [`Durability::None`].
@@ -125,13 +96,13 @@ struct Writer {
 
 impl Writer {
     fn open(
-        open: impl FnOnce() -> Result<Opened, Failure>,
+        open: impl FnOnce(&RedbConfig) -> Result<Opened, Failure>,
         path: Option<&str>,
         config: &RedbConfig,
         clock: Arc<dyn Clock>,
     ) -> Result<Self, Failure> {
         let place = |failure: Failure| failure.at(path.unwrap_or("the storage"));
-        let mut opened = open()?;
+        let mut opened = open(config)?;
         opened.verify().map_err(place)?;
         let Restored { index, mut facts, history_limits, garbage } =
             restore(&opened.database, config.history_limits(), &*clock).map_err(place)?;
@@ -141,13 +112,9 @@ impl Writer {
             place.remember();
         }
         let (sender, queue) = Queue::new(config.queue_bytes);
-        let store = Arc::new(FileStore::new(config, Arc::clone(&clock), sender, facts, history_limits, (index, view)));
-        let weak = Arc::downgrade(&store);
-        clock.on_change(Box::new(move || {
-            if let Some(store) = weak.upgrade() {
-                store.queue().send(Request::Wake);
-            }
-        }));
+        let published = Published { index, phase: Phase::Open(view), history_limits };
+        let store = Arc::new(FileStore::new(config, clock, sender, facts, published));
+        store.clock().on_change(Box::new(store.waker()));
         let space = opened.place.clone().map(DiskSpace::new);
         let mut writer = Self {
             opened,
@@ -168,39 +135,23 @@ impl Writer {
     }
 
     fn serve(mut self) {
-        let end = match catch_unwind(AssertUnwindSafe(|| self.run())) {
-            Ok(Ok(())) => Phase::Closed,
-            Ok(Err(failure)) => Phase::Failed(failure),
-            Err(_) => Phase::Failed(Failure::new(
+        let failure = match catch_unwind(AssertUnwindSafe(|| self.run())) {
+            Ok(ended) => ended.err(),
+            Err(_) => Some(Failure::new(
                 ErrorKind::Internal,
                 "the writer thread broke off: report this, and open the file again",
             )),
         };
-        let why: Box<dyn Fn() -> Error> = match &end {
-            Phase::Failed(failure) => {
-                let failure = failure.clone();
-                Box::new(move || failure.error())
-            }
-            Phase::Open(_) | Phase::Closed => Box::new(Gate::closed_error),
-        };
-        self.store.end(end);
-        self.compactions.drain(..).for_each(|response| response.refuse(why()));
+        self.store.end(failure.clone().map_or(Phase::Closed, Phase::Failed));
+        let why = || failure.as_ref().map_or_else(Gate::closed_error, Failure::error);
+        self.compactions.drain(..).for_each(|response| response.send(Some(why())));
         // These requests never reached the disk.
-        while let Ok(request) = self.queue.try_recv() {
-            refuse(request, &why);
-        }
+        self.queue.try_iter().for_each(|request| request.refuse(why()));
     }
 
     fn run(&mut self) -> Result<(), Failure> {
         #[cfg(target_os = "linux")]
-        let _notice = self.opened.place.as_ref().and_then(|place| {
-            let store = Arc::downgrade(&self.store);
-            Notice::new(place, move || {
-                if let Some(store) = store.upgrade() {
-                    store.queue().send(Request::Wake);
-                }
-            })
-        });
+        let _watch = self.opened.place.as_ref().and_then(|place| crate::place::watch_path(place, self.store.waker()));
         loop {
             let mut requests = vec![self.next()];
             // Take everything that is queued. No batching timer is needed, because requests accumulate during the previous
@@ -209,10 +160,10 @@ impl Writer {
             if let Err(failure) = self.opened.check() {
                 // The store ends before the results are sent, so that every later call fails too.
                 self.store.end(Phase::Failed(failure.clone()));
-                requests.into_iter().for_each(|request| refuse(request, || failure.error()));
+                requests.into_iter().for_each(|request| request.refuse(failure.error()));
                 return Err(failure);
             }
-            let last = requests.iter().position(|request| matches!(request, Request::Close));
+            let last = requests.iter().position(|request| matches!(request, WriterRequest::Close));
             let later = last.map(|close| requests.split_off(close));
             // A deletion that does not fit fails its whole group, so commit requests individually when the disk is nearly
             // full.
@@ -225,7 +176,7 @@ impl Writer {
             if let Some(later) = later {
                 let shrinks = self.shrinker.is_due_at_close(&self.store, &self.opened, self.space.as_mut());
                 self.store.end(Phase::Closed);
-                later.into_iter().for_each(|request| refuse(request, Gate::closed_error));
+                later.into_iter().for_each(|request| request.refuse(Gate::closed_error()));
                 // Closing writes a few pages, so the reserve is freed first.
                 self.space = None;
                 if self.durability == Durability::None {
@@ -242,27 +193,30 @@ impl Writer {
     }
 
     /// Executes a group of requests. If the disk is full, rejects those that add data.
-    fn write(&mut self, mut requests: Vec<Request>) -> Result<(), Failure> {
+    fn write(&mut self, mut requests: Vec<WriterRequest>) -> Result<(), Failure> {
         for request in &requests {
             match request {
-                Request::RaiseLimits(limits) => self.history.raise(*limits),
-                Request::DeferLimits(limits) => self.history.defer(*limits),
+                WriterRequest::RaiseLimits(limits) => self.history.raise(*limits),
+                WriterRequest::DeferLimits(limits) => self.history.defer(*limits),
                 _ => {}
             }
         }
-        let mut starts_pruning = self.history.has_deferred() && requests.iter().any(Request::is_write);
-        let (deletion, mut durability) = (self.bytes_to_delete_all(), self.durability);
+        let is_write = |request: &WriterRequest| request.effect().is_write;
+        let mut starts_pruning = self.history.has_deferred() && requests.iter().any(is_write);
+        let deletion = self.bytes_to_delete_all();
+        let mut durability = self.durability;
         if let Some(space) = &mut self.space {
-            let adds = requests.iter().map(Request::adds).sum();
+            let adds = requests.iter().map(|request| request.effect().adds).sum();
             // Unsynced transactions do not count against the disk's free space yet, so sync them while they still fit.
             if durability == Durability::None && space.is_short_of(self.cache_bytes.saturating_add(adds)) {
                 durability = Durability::Full;
             }
             if !space.fits(adds, deletion, &self.opened.database)? {
-                requests.extract_if(.., |request| request.adds() > 0).for_each(|request| refuse(request, disk_is_full));
+                let adding = requests.extract_if(.., |request| request.effect().adds > 0);
+                adding.for_each(|request| request.refuse(disk_is_full()));
                 // Even a rejected write activates the history limits, because lowering them is a way to free space. Check
                 // that the pruning commit fits, though, because its failure would end the store.
-                if starts_pruning && !requests.iter().any(Request::is_write) {
+                if starts_pruning && !requests.iter().any(is_write) {
                     starts_pruning = space.has_room_to_prune(&self.opened.database)?;
                 }
             }
@@ -342,20 +296,18 @@ impl Writer {
     }
 
     /// Waits for the next request, or until a lease expires or a sync is due. Does not wait while there is garbage.
-    fn next(&self) -> Request {
+    fn next(&self) -> WriterRequest {
         if !self.garbage.is_empty() {
-            return Request::Wake;
+            return WriterRequest::Wake;
         }
         let deadline = self.store.shared().index.leases.next_deadline();
         let until_expiry = deadline.map(|deadline| deadline.saturating_sub(self.store.clock().now()));
         let until_sync = self.sync_deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
-        let Some(wait) = until_expiry.into_iter().chain(until_sync).min() else {
-            return self.queue.recv().unwrap_or(Request::Close);
-        };
+        let wait = until_expiry.into_iter().chain(until_sync).min().unwrap_or(Duration::MAX);
         match self.queue.recv_timeout(wait.max(Duration::from_micros(100))) {
             Ok(request) => request,
-            Err(RecvTimeoutError::Timeout) => Request::Wake,
-            Err(RecvTimeoutError::Disconnected) => Request::Close,
+            Err(RecvTimeoutError::Timeout) => WriterRequest::Wake,
+            Err(RecvTimeoutError::Disconnected) => WriterRequest::Close,
         }
     }
 }

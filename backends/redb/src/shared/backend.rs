@@ -1,6 +1,5 @@
 //! The handle for a shared file. It runs each call on the file directly, or forwards it to the owner.
 
-use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -18,7 +17,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::link::{Link, Replies};
-use super::role::{HandOvers, Role, Seeker, State};
+use super::role::{HandOvers, Role, Routing, Seeker};
 use super::wire::{self, Call, Reply};
 use crate::backend::CAPABILITIES;
 use crate::store::Facts;
@@ -31,8 +30,10 @@ const PROGRESS: Duration = Duration::from_secs(5);
 const TIMEOUT_MAX: Duration = Duration::from_secs(366 * 24 * 3600);
 
 /// One of several handles of a file, in any process.
+#[derive(derive_more::Debug)]
+#[debug("SharedBackend {{ path: {path:?}, is_owner: {}, .. }}", routing.owned.load().is_some())]
 pub(crate) struct SharedBackend {
-    state: Arc<State>,
+    routing: Arc<Routing>,
     path: String,
     limits: Limits,
     task: Mutex<Option<JoinHandle<Result<()>>>>,
@@ -49,19 +50,19 @@ impl SharedBackend {
         let timeout = config.timeout.min(TIMEOUT_MAX);
         let (role, mut roles) = watch::channel(Role::Idle);
         let (hand_overs, requests) = mpsc::unbounded_channel();
-        let state = State {
+        let routing = Arc::new(Routing {
             hand_overs,
             role,
             wanted: Notify::new(),
             owned: ArcSwapOption::empty(),
             first: OnceLock::new(),
             gate: Gate::default(),
-        };
-        let (state, limits) = (Arc::new(state), config.limits());
+        });
+        let limits = config.limits();
         let hand_overs = HandOvers { requests, left_until: Instant::now() };
-        let seeker = Seeker { state: Arc::clone(&state), path: path.to_owned(), config, file: None, hand_overs };
+        let seeker = Seeker { routing: Arc::clone(&routing), path: path.to_owned(), config, file: None, hand_overs };
         let task = Mutex::new(Some(tokio::spawn(seeker.run())));
-        let backend = Self { state, path: path.display().to_string(), limits, task };
+        let backend = Self { routing, path: path.display().to_string(), limits, task };
         // Like calls, give up after nine tenths of the timeout, so that our error naming the owner comes before the generic
         // timeout error.
         let deadline = Instant::now() + timeout - timeout / 10;
@@ -69,7 +70,7 @@ impl SharedBackend {
             let role = roles.borrow_and_update().clone();
             match role {
                 Role::Ended(failure) => return Err(failure.error()),
-                _ if backend.state.first.get().is_some() => return Ok(backend),
+                _ if backend.routing.first.get().is_some() => return Ok(backend),
                 Role::Owner | Role::Peer(_) => return Ok(backend),
                 Role::Seeking(failure) => {
                     drop(tokio::time::timeout_at(deadline, roles.changed()).await.map_err(|_| failure.error())?)
@@ -81,7 +82,7 @@ impl SharedBackend {
     }
 }
 
-impl State {
+impl Routing {
     /// Returns where a call goes. Waits while the file has no owner; an error means that nothing was sent.
     async fn route(&self) -> Result<Route> {
         self.gate.check()?;
@@ -134,7 +135,7 @@ impl State {
 
 /// A list that resumes at the same revision if the owner changes.
 struct Listing {
-    state: Arc<State>,
+    routing: Arc<Routing>,
     /// The remaining range.
     range: KeyRange,
     scan: Scan,
@@ -146,12 +147,12 @@ struct Listing {
 impl Listing {
     async fn next(mut self) -> Result<Option<(Page, Self)>> {
         loop {
-            self.state.gate.check()?;
+            self.routing.gate.check()?;
             let pages = match &mut self.pages {
                 Some(pages) => pages,
-                None => self.pages.insert(self.state.pages(&self.range, &self.scan).await?),
+                None => self.pages.insert(self.routing.pages(&self.range, &self.scan).await?),
             };
-            let mut page = match pages.try_next().await.map_err(|error| wire::as_outage(self.state.of_file(error))) {
+            let mut page = match pages.try_next().await.map_err(|error| wire::as_outage(self.routing.of_file(error))) {
                 Ok(Some(page)) => page,
                 Ok(None) => return Ok(None),
                 // The engine repeats a list whose first page fails.
@@ -184,10 +185,10 @@ fn mismatched() -> Error {
 /// Makes a single-reply call, either directly on the file or through the owner, whose reply must match `$reply`.
 macro_rules! call {
     ($self:ident.$method:ident($($argument:expr),*), $call:expr, $reply:pat => $result:expr) => {
-        match $self.state.route().await? {
+        match $self.routing.route().await? {
             Route::File(backend) => {
                 let reply = Backend::$method(&*backend, $($argument),*).await;
-                reply.map_err(|error| wire::as_retryable($self.state.of_file(error)))
+                reply.map_err(|error| wire::as_retryable($self.routing.of_file(error)))
             }
             Route::Owner(link) => match link.start($call)?.in_time().await.map_err(wire::as_retryable)? {
                 $reply => Ok($result),
@@ -215,7 +216,7 @@ impl Backend for SharedBackend {
 
     fn list(&self, range: &KeyRange, scan: &Scan) -> BoxStream<'static, Result<Page>> {
         let listing = Listing {
-            state: Arc::clone(&self.state),
+            routing: Arc::clone(&self.routing),
             range: range.clone(),
             scan: scan.clone(),
             pages: None,
@@ -230,11 +231,11 @@ impl Backend for SharedBackend {
     }
 
     async fn watch(&self, spec: &WatchSpec) -> Result<Feed> {
-        let mut replies = match self.state.route().await? {
+        let mut replies = match self.routing.route().await? {
             Route::File(backend) => {
-                let state = Arc::clone(&self.state);
-                let corrected = move |error| wire::as_outage(state.of_file(error));
-                let feed = kvdb_mvcc::watch_with_progress(backend.store(), backend.gate(), spec, Some(PROGRESS))
+                let routing = Arc::clone(&self.routing);
+                let corrected = move |error| wire::as_outage(routing.of_file(error));
+                let feed = kvdb_mvcc::watch_with_progress(&backend.store, &backend.gate, spec, Some(PROGRESS))
                     .map_err(&corrected)?;
                 return Ok(Feed { revision: feed.revision, changes: feed.changes.map_err(corrected).boxed() });
             }
@@ -243,12 +244,12 @@ impl Backend for SharedBackend {
         let Reply::Watching(revision) = replies.in_time().await.map_err(wire::as_outage)? else {
             return Err(mismatched());
         };
-        let next = |(mut replies, state): (Replies, Arc<State>)| async move {
-            state.gate.check()?;
+        let next = |(mut replies, routing): (Replies, Arc<Routing>)| async move {
+            routing.gate.check()?;
             let Reply::Changes(changes) = replies.next().await? else { return Err(mismatched()) };
-            Ok(Some((changes, (replies, state))))
+            Ok(Some((changes, (replies, routing))))
         };
-        Ok(Feed { revision, changes: stream::try_unfold((replies, Arc::clone(&self.state)), next).boxed() })
+        Ok(Feed { revision, changes: stream::try_unfold((replies, Arc::clone(&self.routing)), next).boxed() })
     }
 
     async fn grant(&self, ttl: Duration) -> Result<(LeaseId, Duration)> {
@@ -279,23 +280,23 @@ impl Backend for SharedBackend {
     /// A peer cannot pin, because a pin would not survive a take-over, so its snapshots are copies. If this handle took a
     /// snapshot as the owner and then handed over, the snapshot reads from the next owner's history.
     fn pin(&self) -> Option<Pin> {
-        self.state.owned.load().as_ref()?.pin()
+        self.routing.owned.load().as_ref()?.pin()
     }
 
     fn at_once(&self) -> Option<&dyn AtOnce> {
-        self.state.owned.load().is_some().then_some(self)
+        self.routing.owned.load().is_some().then_some(self)
     }
 
     async fn admin(&self, request: &AdminRequest) -> Result<AdminReply> {
         if matches!(request, AdminRequest::HandOver) {
             let (done, is_done) = oneshot::channel();
             // Both fail only if the handle has shut down, in which case it no longer holds the file.
-            let _ = (self.state.hand_overs.send(done), is_done.await);
+            let _ = (self.routing.hand_overs.send(done), is_done.await);
             return Ok(AdminReply::Done);
         }
         let AdminRequest::Backup { path } = request else { return Err(Error::unsupported(request.needs())) };
-        let mut replies = match self.state.route().await? {
-            Route::File(backend) => return backend.admin(request).await.map_err(|error| self.state.of_file(error)),
+        let mut replies = match self.routing.route().await? {
+            Route::File(backend) => return backend.admin(request).await.map_err(|error| self.routing.of_file(error)),
             Route::Owner(link) => link.start(Call::Backup)?,
         };
         let (path, runtime): (PathBuf, _) = (path.clone(), tokio::runtime::Handle::current());
@@ -309,7 +310,7 @@ impl Backend for SharedBackend {
     }
 
     fn details(&self) -> Vec<(&'static str, String)> {
-        match (self.state.owned.load_full(), self.state.first.get()) {
+        match (self.routing.owned.load_full(), self.routing.first.get()) {
             (Some(backend), _) => backend.details(),
             (None, Some(&(store, epoch))) => Facts { path: Some(self.path.clone()), store, epoch }.details(),
             (None, None) => Vec::new(),
@@ -318,7 +319,7 @@ impl Backend for SharedBackend {
 
     /// If this handle is the owner, finishes its peers' calls and closes the file.
     async fn close(&self) -> Result<()> {
-        self.state.gate.close();
+        self.routing.gate.close();
         let task = self.task.lock().take();
         match task {
             Some(task) => task.await.unwrap_or(Ok(())),
@@ -330,8 +331,8 @@ impl Backend for SharedBackend {
 impl AtOnce for SharedBackend {
     /// On error, falls back to the async call, because the file may just have been handed over.
     fn get(&self, key: &Key, read: &Read) -> Option<Result<Fetched>> {
-        self.state.gate.check().ok()?;
-        AtOnce::get(&**self.state.owned.load().as_ref()?, key, read).filter(Result::is_ok)
+        self.routing.gate.check().ok()?;
+        AtOnce::get(&**self.routing.owned.load().as_ref()?, key, read).filter(Result::is_ok)
     }
 
     fn commit(&self, _batch: &Batch) -> Option<Result<Outcome>> {
@@ -341,13 +342,6 @@ impl AtOnce for SharedBackend {
 
 impl Drop for SharedBackend {
     fn drop(&mut self) {
-        self.state.gate.close();
-    }
-}
-
-impl fmt::Debug for SharedBackend {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let is_owner = self.state.owned.load().is_some();
-        f.debug_struct("SharedBackend").field("path", &self.path).field("is_owner", &is_owner).finish_non_exhaustive()
+        self.routing.gate.close();
     }
 }

@@ -4,25 +4,16 @@
 //! that is waiting for the file then creates `.kvdb-INODE.knock` beside it. The owner sees this request and hands over.
 
 use std::fs::File;
+use std::mem::DropGuard;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-/// A hand-over request's file, which is removed on drop.
-#[derive(Debug)]
-pub(super) struct HandOverRequest(PathBuf);
-
-impl HandOverRequest {
-    /// Returns `None` if this process may not write the directory either.
-    pub(super) fn new(path: PathBuf) -> Option<Self> {
-        let _ = std::fs::remove_file(&path);
-        File::create_new(&path).ok().map(|_| Self(path))
-    }
-}
-
-impl Drop for HandOverRequest {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_file(&self.0);
-    }
+/// Creates a request's file, and returns a guard that removes it. Returns `None` if this process may not write the
+/// directory either.
+pub(super) fn create(path: PathBuf) -> Option<impl Send> {
+    let _ = std::fs::remove_file(&path);
+    File::create_new(&path).ok()?;
+    Some(DropGuard::new(path, |path| drop(std::fs::remove_file(path))))
 }
 
 /// Returns a value that distinguishes requests. A killed process leaves its request behind, and it must count only once.

@@ -14,7 +14,7 @@ use tokio::net::unix::OwnedWriteHalf;
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 
 use super::socket;
-use super::wire::{self, Call, Frames, Reply, Request, Response, VERSION, WINDOW, Welcome};
+use super::wire::{self, Call, Frames, PeerRequest, Reply, Response, VERSION, WINDOW, Welcome};
 use crate::error::Failure;
 use crate::history::HistoryLimits;
 
@@ -88,7 +88,7 @@ impl Connection {
             calls: AtomicU64::new(0),
         };
         if accepts.history_limits && limits != HistoryLimits::default() {
-            link.send(&Request::HistoryLimits(limits));
+            link.send(&PeerRequest::HistoryLimits(limits));
         }
         Ok(Self { link: Arc::new(link), frames, write: Some(write), requests })
     }
@@ -125,7 +125,7 @@ impl Drop for Connection {
 }
 
 impl Link {
-    fn send(&self, request: &Request) {
+    fn send(&self, request: &PeerRequest) {
         // Ignore errors: if the connection has ended, the call finds out when its reply queue closes.
         let _ = self.requests.send(wire::encode(request));
     }
@@ -139,7 +139,7 @@ impl Link {
         self.waiting.lock().as_mut().ok_or_else(wire::handed_over)?.insert(id, sender);
         let replies =
             Replies { link: Arc::clone(self), id, queue, if_lost: call.if_lost(), is_open: call.is_stream(), used: 0 };
-        self.send(&Request::Call(id, call));
+        self.send(&PeerRequest::Call(id, call));
         Ok(replies)
     }
 }
@@ -170,7 +170,7 @@ impl Replies {
         self.is_open &= !matches!(reply, Reply::Done | Reply::Failed(_));
         self.used += cost;
         if self.is_open && self.used >= WINDOW / 2 {
-            self.link.send(&Request::More(self.id, std::mem::take(&mut self.used)));
+            self.link.send(&PeerRequest::More(self.id, std::mem::take(&mut self.used)));
         }
         match reply {
             Reply::Failed(refusal) => Err(refusal.into()),
@@ -197,7 +197,7 @@ impl Drop for Replies {
             waiting.remove(&self.id);
         }
         if self.is_open {
-            self.link.send(&Request::Cancel(self.id));
+            self.link.send(&PeerRequest::Cancel(self.id));
         }
     }
 }

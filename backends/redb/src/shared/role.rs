@@ -2,7 +2,6 @@
 
 use std::fs::File;
 use std::io;
-use std::os::unix::net::UnixListener;
 use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::{Arc, OnceLock};
@@ -15,9 +14,9 @@ use tokio::time::Instant;
 
 use super::link::{Connection, Link, silent};
 use super::socket::{Address, Socket, is_same};
-use super::{server, wire};
+use super::{hand_over_request, server, wire};
 use crate::config::Sharing;
-use crate::error::Failure;
+use crate::error::{Failure, failed_at};
 use crate::{RedbBackend, RedbConfig};
 
 /// How long an open waits if another process holds the file but has no socket. An owner creates its socket right after
@@ -45,14 +44,14 @@ pub(super) enum Role {
     /// The handle holds the file's lock and is loading the store.
     Loading,
     Peer(Arc<Link>),
-    /// [`State::owned`] is set.
+    /// [`Routing::owned`] is set.
     Owner,
     /// The handle cannot continue, because it is closed or the file is gone or corrupt.
     Ended(Failure),
 }
 
-/// What the handle shares with its task.
-pub(super) struct State {
+/// Decides where the handle's calls go. The handle shares this with its task.
+pub(super) struct Routing {
     pub(super) role: watch::Sender<Role>,
     /// Notified when a call is waiting for an owner.
     pub(super) wanted: Notify,
@@ -64,7 +63,7 @@ pub(super) struct State {
     pub(super) gate: Gate,
 }
 
-impl State {
+impl Routing {
     async fn closed(&self) {
         drop(self.gate.subscribe().wait_for(|closed| *closed).await);
     }
@@ -72,7 +71,7 @@ impl State {
 
 /// The background task's state.
 pub(super) struct Seeker {
-    pub(super) state: Arc<State>,
+    pub(super) routing: Arc<Routing>,
     pub(super) path: PathBuf,
     pub(super) config: RedbConfig,
     /// The file that the handle has used. A peer sends it as proof of access. Keeping it open also prevents inode reuse.
@@ -107,16 +106,16 @@ impl HandOvers {
 
 enum Found {
     Owner(Box<Connection>),
-    File(RedbBackend, Socket, Option<UnixListener>),
+    File(RedbBackend, Socket),
 }
 
 impl Drop for Seeker {
     fn drop(&mut self) {
         // This also runs if the runtime drops the task.
-        self.state.role.send_if_modified(|role| {
+        self.routing.role.send_if_modified(|role| {
             let is_open = !matches!(role, Role::Ended(_));
             if is_open {
-                *role = Role::Ended(Failure::from(&Gate::closed_error()));
+                *role = Role::Ended(Failure::of_error(&Gate::closed_error()));
             }
             is_open
         });
@@ -126,46 +125,46 @@ impl Drop for Seeker {
 impl Seeker {
     /// Runs until the handle is closed. Returns the result of closing the file.
     pub(super) async fn run(mut self) -> Result<()> {
-        let state = Arc::clone(&self.state);
+        let routing = Arc::clone(&self.routing);
         let mut backoff = Backoff::between(Duration::from_millis(20), Duration::from_millis(500));
         loop {
-            let is_first = state.first.get().is_none();
+            let is_first = routing.first.get().is_none();
             let failure = match self.find().await {
                 Ok(Found::Owner(connection)) => self.follow(connection).await,
-                Ok(Found::File(backend, socket, listener)) => self.own(Arc::new(backend), socket, listener).await?,
-                Err(error) => Some(Failure::from(&error)),
+                Ok(Found::File(backend, socket)) => self.own(Arc::new(backend), socket).await?,
+                Err(error) => Some(Failure::of_error(&error)),
             };
             if let Some(failure) = failure {
-                let is_open = !is_first || state.first.get().is_some();
+                let is_open = !is_first || routing.first.get().is_some();
                 if !is_open || is_final(failure.kind()) {
-                    state.role.send_replace(Role::Ended(failure));
+                    routing.role.send_replace(Role::Ended(failure));
                     return Ok(());
                 }
                 // The failure is transient, so the next call tries again.
                 let message = format!("the file cannot be taken over: {}", cause_of_outage(&failure));
-                state.role.send_replace(Role::Seeking(Failure::new(ErrorKind::Unavailable, message)));
-                self.hand_overs.during(backoff.pause_until_closed(&mut state.gate.subscribe())).await;
-                state.role.send_replace(Role::Idle);
+                routing.role.send_replace(Role::Seeking(Failure::new(ErrorKind::Unavailable, message)));
+                self.hand_overs.during(backoff.pause_until_closed(&mut routing.gate.subscribe())).await;
+                routing.role.send_replace(Role::Idle);
             }
             tokio::select! {
                 biased;
-                () = state.closed() => return Ok(()),
-                () = self.hand_overs.during(state.wanted.notified()) => {}
+                () = routing.closed() => return Ok(()),
+                () = self.hand_overs.during(routing.wanted.notified()) => {}
             }
         }
     }
 
     /// Acts as a peer until the owner is gone or the handle is closed.
     async fn follow(&mut self, mut connection: Box<Connection>) -> Option<Failure> {
-        let state = &self.state;
-        let _ = state.first.set((connection.link.welcome.store, connection.link.welcome.epoch));
-        state.role.send_replace(Role::Peer(Arc::clone(&connection.link)));
+        let routing = &self.routing;
+        let _ = routing.first.set((connection.link.welcome.store, connection.link.welcome.epoch));
+        routing.role.send_replace(Role::Peer(Arc::clone(&connection.link)));
         tokio::select! {
             () = self.hand_overs.during(connection.run()) => {}
-            () = state.closed() => {}
+            () = routing.closed() => {}
         }
         // Change the role before dropping the connection, so that retried calls do not find the dead link.
-        state.role.send_replace(Role::Idle);
+        routing.role.send_replace(Role::Idle);
         None
     }
 
@@ -174,46 +173,42 @@ impl Seeker {
     ///
     /// # Errors
     /// Fails if the handle was closed and closing the file failed.
-    async fn own(
-        &mut self,
-        backend: Arc<RedbBackend>,
-        socket: Socket,
-        listener: Option<UnixListener>,
-    ) -> Result<Option<Failure>> {
-        let (state, (leave, leaves)) = (Arc::clone(&self.state), watch::channel(false));
+    async fn own(&mut self, backend: Arc<RedbBackend>, socket: Socket) -> Result<Option<Failure>> {
+        let routing = Arc::clone(&self.routing);
+        let (leave, leaves) = oneshot::channel();
         let started = socket.file.try_clone().and_then(|file| {
             self.remember(Arc::new(file))?;
-            server::start(Arc::clone(&backend), socket, listener, leaves)
+            server::start(Arc::clone(&backend), socket, leaves)
         });
         let mut served = match started {
             Ok(served) => served,
             Err(error) => {
                 let unclosed = backend.close().await.err();
-                return Ok(Some(unclosed.as_ref().map_or(Failure::of(error), Failure::from)));
+                return Ok(Some(unclosed.as_ref().map_or(Failure::from(error), Failure::of_error)));
             }
         };
         // If the runtime drops this task, `leave` is dropped, which closes the file.
-        state.owned.store(Some(Arc::clone(&backend)));
-        let _ = state.first.set((backend.store().facts().store, backend.store().facts().epoch));
-        state.role.send_replace(Role::Owner);
+        routing.owned.store(Some(Arc::clone(&backend)));
+        let _ = routing.first.set((backend.store.facts.store, backend.store.facts.epoch));
+        routing.role.send_replace(Role::Owner);
         let (request, closed) = tokio::select! {
             biased;
-            () = state.closed() => (None, None),
+            () = routing.closed() => (None, None),
             Some(request) = self.hand_overs.requests.recv() => (Some(request), None),
             closed = &mut served => (None, Some(closed)),
         };
-        state.role.send_replace(Role::Idle);
-        state.owned.store(None);
-        leave.send_replace(true);
+        routing.role.send_replace(Role::Idle);
+        routing.owned.store(None);
+        drop(leave);
         let closed = match closed {
             Some(closed) => closed,
             None => served.await,
         };
-        let failure = backend.store().failure();
+        let failure = backend.store.failure();
         if failure.is_none() || request.is_some() {
             self.hand_overs.grant(request);
         }
-        if state.gate.check().is_err() {
+        if routing.gate.check().is_err() {
             closed.unwrap_or(Ok(()))?;
         }
         Ok(failure)
@@ -235,13 +230,13 @@ impl Seeker {
         let mut next_request = seen_socket + FIRST_REQUEST_DELAY;
         let mut request = None;
         loop {
-            self.state.gate.check()?;
+            self.routing.gate.check()?;
             self.check_identity()?;
             let refusal = match self.connect().await {
                 Ok(connection) => return Ok(Found::Owner(Box::new(connection))),
                 Err(refusal) => refusal,
             };
-            self.state.gate.check()?;
+            self.routing.gate.check()?;
             if Instant::now() >= self.hand_overs.left_until {
                 match self.open(request.is_some()).await {
                     Err(error) if error == ErrorKind::AlreadyOpen => {}
@@ -250,10 +245,8 @@ impl Seeker {
                 }
                 if Instant::now() >= next_request {
                     drop(request.take());
-                    request = File::open(&self.path)
-                        .and_then(|file| Address::of(&self.path, &file))
-                        .ok()
-                        .and_then(|at| at.request_hand_over());
+                    let address = File::open(&self.path).and_then(|file| Address::of(&self.path, &file));
+                    request = address.ok().and_then(|address| hand_over_request::create(address.request_path()));
                     next_request = Instant::now() + REQUEST_INTERVAL;
                 }
                 let why = match refusal.kind() {
@@ -271,7 +264,7 @@ impl Seeker {
                     return Err(Error::new(ErrorKind::AlreadyOpen, message));
                 }
                 let kind = if is_first { ErrorKind::AlreadyOpen } else { ErrorKind::Unavailable };
-                self.state.role.send_replace(Role::Seeking(Failure::new(kind, message)));
+                self.routing.role.send_replace(Role::Seeking(Failure::new(kind, message)));
             }
             self.hand_overs.during(backoff.pause()).await;
         }
@@ -284,7 +277,7 @@ impl Seeker {
             (Ok(known), Ok(found)) if is_same(&known, &found) => Ok(()),
             // The file may still be in place, for example if its directory is temporarily unreadable.
             (_, Err(error)) if !matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
-                Err(Failure::of(redb::Error::Io(error)).at(&self.path.display().to_string()).error())
+                Err(failed_at(&self.path, error))
             }
             _ => {
                 let path = self.path.display();
@@ -303,11 +296,11 @@ impl Seeker {
             None => return Err(io::ErrorKind::NotFound.into()),
         };
         let (stream, owner) = Address::of(&self.path, &file)?.connect(&file).await?;
-        self.state.role.send_replace(Role::Seeking(silent(&owner).at(&self.path.display().to_string())));
+        self.routing.role.send_replace(Role::Seeking(silent(&owner).at(self.path.display())));
         let limits = self.config.history_limits();
         let connection = tokio::select! {
             connection = self.hand_overs.during(Connection::open(stream, owner, &file, limits)) => connection?,
-            () = self.state.closed() => return Err(io::ErrorKind::Interrupted.into()),
+            () = self.routing.closed() => return Err(io::ErrorKind::Interrupted.into()),
         };
         self.remember(file)?;
         Ok(connection)
@@ -316,28 +309,28 @@ impl Seeker {
     /// Opens the file if it is unlocked. The socket is created before the store is loaded, so that peers know to wait.
     async fn open(&self, has_requested: bool) -> Result<Found> {
         let (bound, mut socket) = oneshot::channel();
-        let (state, path) = (Arc::clone(&self.state), self.path.clone());
+        let (routing, path) = (Arc::clone(&self.routing), self.path.clone());
         // `shared=true` requires a socket only on the first open, because a handle that is already open must not fail for
         // lack of one. It hands over to a process that can create the socket instead.
         let needs_socket = self.config.shared == Sharing::On && self.file.is_none();
         let when_locked = move |file: &File| {
-            state.role.send_replace(Role::Loading);
-            let mut socket = Socket::new(&path, file).map_err(|error| Failure::of(redb::Error::Io(error)))?;
-            let listener = match socket.bind() {
+            routing.role.send_replace(Role::Loading);
+            let mut socket = Socket::new(&path, file)?;
+            socket.first_listener = match socket.bind() {
                 Err(error) if needs_socket => return Err(cannot_share(&error)),
                 // Yield to the requester. Otherwise peers that cannot create a socket would pass the file among themselves.
                 Err(_) if !has_requested && socket.has_request_within(2 * REQUEST_INTERVAL) => {
-                    return Err(Failure::of(redb::Error::DatabaseAlreadyOpen));
+                    return Err(Failure::from(redb::Error::DatabaseAlreadyOpen));
                 }
                 listener => listener.ok(),
             };
-            drop(bound.send((socket, listener)));
+            drop(bound.send(socket));
             Ok(())
         };
         let backend = RedbBackend::open_if_free(&self.path, self.config.clone(), when_locked).await?;
-        let (socket, listener) =
+        let socket =
             socket.try_recv().map_err(|_| Error::new(ErrorKind::Internal, "the file has no socket: report this"))?;
-        Ok(Found::File(backend, socket, listener))
+        Ok(Found::File(backend, socket))
     }
 }
 

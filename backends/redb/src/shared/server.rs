@@ -6,22 +6,25 @@
 use std::collections::HashMap;
 use std::fs::Metadata;
 use std::io::{self, Read as _};
+use std::mem::DropGuard;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::OptionFuture;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use kvdb_core::backend::{Backend as _, BoxStream, Bytes, Error, ErrorKind, Gate, Result, check_batch, check_txn};
+use kvdb_core::backend::{Backend as _, BoxStream, Bytes, Error, ErrorKind, Result, check_batch, check_txn};
 use tokio::net::{UnixListener, UnixStream};
-use tokio::sync::{Notify, Semaphore, mpsc, oneshot, watch};
+use tokio::runtime::{Builder, Runtime};
+use tokio::sync::{Notify, Semaphore, mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, timeout};
 
 use super::socket::{self, Socket};
-use super::wire::{self, Accepts, Call, Frames, Reply, Request, Response, VERSION, WINDOW, Welcome};
+use super::wire::{self, Accepts, Call, Frames, PeerRequest, Reply, Response, VERSION, WINDOW, Welcome};
 use crate::error::Failure;
 use crate::history::HistoryLimits;
-use crate::{RedbBackend, RedbConfig, backup, request};
+use crate::request::WriterRequest;
+use crate::{RedbBackend, RedbConfig, backup};
 
 /// How long a peer has to prove access (`ADMISSION`), and to read its last replies when the owner closes (`LINGER`).
 const ADMISSION: Duration = Duration::from_secs(10);
@@ -38,53 +41,37 @@ const PROGRESS: Duration = Duration::from_millis(200);
 /// How often the owner checks that its socket is still there.
 const CHECK: Duration = Duration::from_millis(200);
 
-/// Serves peers until `closed` is set, the store ends, or an owner without a socket is asked to hand over. Then closes the
+/// Serves peers until the sender of `leave` is dropped, the store ends, or an owner without a socket is asked to hand over. Then closes the
 /// file and sends the result to the returned receiver.
 pub(super) fn start(
     backend: Arc<RedbBackend>,
     socket: Socket,
-    listener: Option<std::os::unix::net::UnixListener>,
-    closed: watch::Receiver<bool>,
+    leave: oneshot::Receiver<!>,
 ) -> io::Result<oneshot::Receiver<Result<()>>> {
     let file = socket.file.metadata()?;
-    // An early return would drop the runtime in async code, which panics without this wrapper.
-    let runtime = Background(Some(tokio::runtime::Builder::new_current_thread().enable_all().build()?));
+    // An early return would drop the runtime in async code, which panics without this guard.
+    let runtime = DropGuard::new(Builder::new_current_thread().enable_all().build()?, Runtime::shutdown_background);
     let (done, result) = oneshot::channel();
-    let serve = move || {
-        let served = runtime.0.as_ref().map(|runtime| runtime.block_on(serve(backend, socket, listener, file, closed)));
-        drop(done.send(served.unwrap_or(Ok(()))));
-    };
+    let serve = move || drop(done.send(runtime.block_on(serve(backend, socket, file, leave))));
     std::thread::Builder::new().name("kvdb-redb-peers".to_owned()).spawn(serve)?;
     Ok(result)
-}
-
-/// A runtime that can be dropped anywhere.
-struct Background(Option<tokio::runtime::Runtime>);
-
-impl Drop for Background {
-    fn drop(&mut self) {
-        if let Some(runtime) = self.0.take() {
-            runtime.shutdown_background();
-        }
-    }
 }
 
 async fn serve(
     backend: Arc<RedbBackend>,
     mut socket: Socket,
-    listener: Option<std::os::unix::net::UnixListener>,
     file: Metadata,
-    mut closed: watch::Receiver<bool>,
+    leave: oneshot::Receiver<!>,
 ) -> Result<()> {
-    let mut listener = listener.and_then(|listener| UnixListener::from_std(listener).ok());
+    let mut listener = socket.first_listener.take().and_then(|listener| UnixListener::from_std(listener).ok());
     let (mut peers, mut check, makes_way) = (JoinSet::new(), tokio::time::interval(CHECK), Notify::new());
     check.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let closing = async {
         tokio::select! {
-            () = async { drop(closed.wait_for(|closed| *closed).await) } => backend.close().await,
+            _ = leave => backend.close().await,
             () = makes_way.notified() => backend.close().await,
             // Leave the gate open, so that the owner's own calls keep returning the store's failure.
-            () = backend.store().ended() => backend.join_writer().await,
+            () = backend.store.ended() => backend.join_writer().await,
         }
     };
     let mut closing = std::pin::pin!(closing);
@@ -93,7 +80,7 @@ async fn serve(
             biased;
             result = &mut closing => break result,
             // Once the store has ended, the socket path may belong to the next owner.
-            _ = check.tick(), if backend.gate().check().is_ok() && backend.store().failure().is_none() => {
+            _ = check.tick(), if backend.gate.check().is_ok() && backend.store.failure().is_none() => {
                 if listener.is_none() || !socket.is_found() || socket.has_old_rights() {
                     listener = socket.bind().and_then(UnixListener::from_std).ok();
                 }
@@ -115,7 +102,7 @@ async fn serve(
 }
 
 async fn serve_peer(backend: Arc<RedbBackend>, stream: UnixStream, file: Metadata) -> io::Result<()> {
-    let store = Arc::clone(backend.store());
+    let store = Arc::clone(&backend.store);
     tokio::select! {
         biased;
         () = store.ended() => return Ok(()),
@@ -132,7 +119,7 @@ async fn serve_peer(backend: Arc<RedbBackend>, stream: UnixStream, file: Metadat
         limits: None,
     };
     let calls = async move {
-        let welcome = Welcome { version: VERSION, store: store.facts().store, epoch: store.facts().epoch };
+        let welcome = Welcome { version: VERSION, store: store.facts.store, epoch: store.facts.epoch };
         let _ = peer.replies.send(wire::encode(&(welcome, Accepts { history_limits: true }))).await;
         tokio::select! {
             biased;
@@ -174,15 +161,15 @@ impl Peer {
                 ended.iter().for_each(|id| drop(self.windows.remove(id)));
             }
             match wire::decode(&frame)? {
-                Request::Call(id, call) if call.is_stream() => self.start_stream(id, call),
+                PeerRequest::Call(id, call) if call.is_stream() => self.start_stream(id, call),
                 // A get never waits, so it needs no task. Reserve queue space before loading the value.
-                Request::Call(id, call @ Call::Get(..)) => {
+                PeerRequest::Call(id, call @ Call::Get(..)) => {
                     let room = self.replies.reserve().await.map_err(io::Error::other)?;
                     room.send(encode(id, single(&self.backend, call).await));
                 }
-                Request::Call(id, call) => {
+                PeerRequest::Call(id, call) => {
                     if let Some(limits) = self.limits.take_if(|_| call.is_write()) {
-                        self.backend.store().queue().send(request::Request::DeferLimits(limits));
+                        self.backend.store.queue.send(WriterRequest::DeferLimits(limits));
                     }
                     if self.calls.len() >= CALLS {
                         self.calls.join_next().await.transpose()?;
@@ -190,14 +177,14 @@ impl Peer {
                     let (backend, replies) = (Arc::clone(&self.backend), self.replies.clone());
                     self.calls.spawn(async move { drop(replies.send(encode(id, single(&backend, call).await)).await) });
                 }
-                Request::HistoryLimits(limits) => {
-                    self.backend.store().queue().send(request::Request::RaiseLimits(limits));
+                PeerRequest::HistoryLimits(limits) => {
+                    self.backend.store.queue.send(WriterRequest::RaiseLimits(limits));
                     self.limits = Some(limits);
                 }
-                Request::More(id, bytes) => {
+                PeerRequest::More(id, bytes) => {
                     self.windows.get(&id).iter().for_each(|(window, _)| window.add_permits(bytes.min(WINDOW)))
                 }
-                Request::Cancel(id) => self.windows.remove(&id).iter().for_each(|(_, task)| task.abort()),
+                PeerRequest::Cancel(id) => self.windows.remove(&id).iter().for_each(|(_, task)| task.abort()),
             }
         }
         Ok(())
@@ -235,26 +222,23 @@ async fn single(backend: &RedbBackend, call: Call) -> Result<Reply> {
     // The peer has already enforced its own value size limit.
     let limits = || RedbConfig { max_value_bytes: usize::MAX, ..RedbConfig::default() }.limits();
     // A peer's writes go directly to the store, because the backend's methods would apply the owner's history limits.
-    let store = || backend.gate().check().map(|()| backend.store());
+    let store = || backend.gate.check().map(|()| &backend.store);
     Ok(match call {
         Call::Get(key, read) => Reply::Fetched(backend.get(&key, &read).await?),
         Call::Commit(batch) => {
             check_batch(&batch, &limits())?;
-            Reply::Outcome(backend.store().commit(&batch).await?)
+            Reply::Outcome(backend.store.commit(&batch).await?)
         }
         Call::Txn(txn) => {
             check_txn(&txn, &limits())?;
-            Reply::Txn(backend.store().txn(&txn).await?)
+            Reply::Txn(backend.store.txn(&txn).await?)
         }
         Call::Grant(ttl) => {
-            let (lease, ttl) = store()?.ask(|reply| request::Request::Grant { ttl, reply }).await?;
+            let (lease, ttl) = store()?.change_lease(move |stage| stage.grant(ttl)).await?;
             Reply::Lease(lease, ttl)
         }
-        Call::KeepAlive(lease) => Reply::Ttl(store()?.ask(|reply| request::Request::KeepAlive { lease, reply }).await?),
-        Call::Revoke(lease) => {
-            store()?.ask(|reply| request::Request::Revoke { lease, reply }).await?;
-            Reply::Done
-        }
+        Call::KeepAlive(lease) => Reply::Ttl(store()?.change_lease(move |stage| stage.keep_alive(&lease)).await?),
+        Call::Revoke(lease) => store()?.change_lease(move |stage| stage.revoke(&lease)).await.map(|()| Reply::Done)?,
         Call::LeaseInfo(lease) => Reply::LeaseInfo(backend.lease_info(&lease).await?),
         Call::Compact(before) => backend.compact(before).await.map(|()| Reply::Done)?,
         Call::List(..) | Call::Watch(_) | Call::Backup => return Err(wrong_call()),
@@ -265,21 +249,20 @@ async fn several(backend: Arc<RedbBackend>, call: Call) -> Result<BoxStream<'sta
     match call {
         Call::List(range, scan) => Ok(backend.list(&range, &scan).map_ok(Reply::Page).boxed()),
         Call::Watch(spec) => {
-            let gate: &Gate = backend.gate();
-            let feed = kvdb_mvcc::watch_with_progress(backend.store(), gate, &spec, Some(PROGRESS))?;
+            let feed = kvdb_mvcc::watch_with_progress(&backend.store, &backend.gate, &spec, Some(PROGRESS))?;
             let changes = feed.changes.map_ok(Reply::Changes).map_err(wire::as_outage);
             Ok(stream::iter([Ok(Reply::Watching(feed.revision))]).chain(changes).boxed())
         }
         // The peer writes the backup file, so that its own permissions apply.
         Call::Backup => {
-            let written = tokio::task::spawn_blocking(move || backup::to_scratch(backend.store())).await;
+            let written = tokio::task::spawn_blocking(move || backup::to_scratch(&backend.store)).await;
             let file = written.map_err(backup::broke_off)??;
             let chunks = std::iter::from_fn(move || {
                 let mut chunk = Vec::new();
                 match (&file).take(1 << 20).read_to_end(&mut chunk) {
                     Ok(0) => None,
                     Ok(_) => Some(Ok(Reply::Chunk(chunk.into()))),
-                    Err(error) => Some(Err(Failure::of(redb::Error::Io(error)).error())),
+                    Err(error) => Some(Err(Failure::from(error).error())),
                 }
             });
             Ok(stream::iter(chunks).boxed())

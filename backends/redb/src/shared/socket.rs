@@ -19,8 +19,7 @@ use rustix::process::geteuid;
 use tokio::io::Interest;
 use tokio::net::UnixStream;
 
-use super::hand_over_request::{self, HandOverRequest};
-use super::system;
+use super::{hand_over_request, system};
 
 /// The longest path of a socket on macOS and the BSDs. Linux allows 107 bytes.
 const PATH_BYTES: usize = 103;
@@ -58,12 +57,8 @@ impl Address {
         (0..NAMES).map(move |n| if n == 0 { format!(".kvdb-{inode}.sock") } else { format!(".kvdb-{inode}.{n}.sock") })
     }
 
-    fn request_path(&self) -> PathBuf {
+    pub(super) fn request_path(&self) -> PathBuf {
         self.directory.join(format!(".kvdb-{}.knock", self.inode))
-    }
-
-    pub(super) fn request_hand_over(&self) -> Option<HandOverRequest> {
-        HandOverRequest::new(self.request_path())
     }
 
     /// Returns a path to `name` that fits in a socket address. The path is valid until the returned guard is dropped.
@@ -147,6 +142,8 @@ pub(super) struct Socket {
     old_request: Option<(u64, i64, i64)>,
     /// The file, reopened so that it can be locked independently. Also serves as proof if this handle later becomes a peer.
     pub(super) file: File,
+    /// The listener that was bound while the store was loading, until the server takes it.
+    pub(super) first_listener: Option<UnixListener>,
 }
 
 impl Socket {
@@ -159,7 +156,7 @@ impl Socket {
         let address = Address::of(path, &file)?;
         let rights = rights(&file.metadata()?);
         let old_request = hand_over_request::identity(&address.request_path());
-        Ok(Self { address, bound: None, rights, old_request, file })
+        Ok(Self { address, bound: None, rights, old_request, file, first_listener: None })
     }
 
     /// Listens for peers. Replaces the socket of an earlier owner.

@@ -1,6 +1,6 @@
 //! The protocol between a peer and the owner. Messages are postcard-encoded, length-prefixed frames.
 //!
-//! The owner first sends a [`Welcome`]. The peer then sends [`Request`]s, and the owner replies with [`Response`]s. Lists,
+//! The owner first sends a [`Welcome`]. The peer then sends [`PeerRequest`]s, and the owner replies with [`Response`]s. Lists,
 //! watches and backups are *streams*, which have several replies. Each stream has a flow-control *window* that the peer
 //! replenishes as it reads.
 
@@ -50,7 +50,7 @@ pub(super) struct Accepts {
 
 /// A request about a call carries the id that the peer assigned to the call.
 #[derive(Debug, Deserialize, Serialize)]
-pub(super) enum Request {
+pub(super) enum PeerRequest {
     Call(u64, Call),
     /// Credits this many bytes back to the stream's window.
     More(u64, usize),
@@ -301,7 +301,7 @@ mod tests {
             Reply::Changes(Changes::Batch { revision, changes }),
             Reply::Chunk(Bytes::new()),
         ];
-        let requests = (calls.map(|call| Request::Call(1, call)), Request::More(1, 2), Request::Cancel(1));
+        let requests = (calls.map(|call| PeerRequest::Call(1, call)), PeerRequest::More(1, 2), PeerRequest::Cancel(1));
         let responses = (replies.map(|reply| Response::Reply(1, reply)), Response::Goodbye);
         let bytes = encode(&(Welcome { version: VERSION, store: 5, epoch: 6 }, requests, responses));
         assert_eq!((VERSION, bytes.len(), crc32fast::hash(&bytes)), (1, 290, 1_956_455_404));
@@ -316,7 +316,7 @@ mod tests {
         assert!(decode_welcome(&frame).unwrap().1.history_limits);
         assert_eq!(decode::<Welcome>(&frame).unwrap().epoch, 6);
         let limits = HistoryLimits { revisions: Some(7), bytes: None, age_millis: Some(0) };
-        assert_eq!(encode(&Request::HistoryLimits(limits)), [3, 1, 7, 0, 1, 0].as_slice());
+        assert_eq!(encode(&PeerRequest::HistoryLimits(limits)), [3, 1, 7, 0, 1, 0].as_slice());
     }
 
     /// The variants that the first test lacks. Postcard sends the position of a variant, so a new one must come last.
