@@ -150,8 +150,7 @@ impl Backend for Connection {
         for key in keys {
             fetched.push(self.get(key, &Read::default()).await?);
         }
-        let is_one_revision =
-            fetched.windows(2).all(|pair| pair.first().map(|it| it.revision) == pair.last().map(|it| it.revision));
+        let is_one_revision = fetched.array_windows().all(|[one, next]| one.revision == next.revision);
         Ok(is_one_revision.then_some(fetched))
     }
 

@@ -37,13 +37,13 @@ impl Fault {
 }
 
 /// The longest time between two faults that can overlap.
-const PAUSE: Duration = Duration::from_secs(8);
+const MAX_OVERLAPPING_GAP: Duration = Duration::from_secs(8);
 
 /// The longest gap between consecutive faults when they don't overlap.
-const CALM: Duration = Duration::from_secs(20);
+const MAX_QUIET_PERIOD: Duration = Duration::from_secs(20);
 
 /// The longest fault: longer than the failover of a lock with the default TTL, on every store.
-const LONGEST: Duration = Duration::from_mins(1);
+const LONGEST_FAULT: Duration = Duration::from_mins(1);
 
 /// An ongoing fault and the client that it affects.
 struct Lasting {
@@ -63,9 +63,9 @@ impl Sim {
     pub async fn failover_faults(&self, duration: Duration) {
         let faults = async {
             loop {
-                sleep(CALM.mul_f64(self.dice.within(0.05..1.0))).await;
+                sleep(MAX_QUIET_PERIOD.mul_f64(self.dice.within(0.05..1.0))).await;
                 if let Some(fault) = self.cause_one(self.profile.faults()) {
-                    sleep(if fault.kind == Fault::LateWrite { LONGEST } else { self.up_to(LONGEST) }).await;
+                    sleep(if fault.kind == Fault::LateWrite { LONGEST_FAULT } else { self.up_to(LONGEST_FAULT) }).await;
                     self.repair(&fault);
                 }
             }
@@ -83,7 +83,7 @@ impl Sim {
         let end = Instant::now() + duration;
         // Each lasting fault, and when it ends.
         let mut repairs: Vec<(Instant, Lasting)> = Vec::new();
-        let mut next = Instant::now() + self.up_to(PAUSE);
+        let mut next = Instant::now() + self.up_to(MAX_OVERLAPPING_GAP);
         loop {
             let wake = repairs.iter().map(|(due, _)| *due).fold(next.min(end), Instant::min);
             sleep(wake.saturating_duration_since(Instant::now())).await;
@@ -95,8 +95,8 @@ impl Sim {
                 self.repair(&fault);
             }
             if now >= next {
-                next = now + self.up_to(PAUSE);
-                repairs.extend(self.cause_one(kinds).map(|fault| (now + self.up_to(LONGEST), fault)));
+                next = now + self.up_to(MAX_OVERLAPPING_GAP);
+                repairs.extend(self.cause_one(kinds).map(|fault| (now + self.up_to(LONGEST_FAULT), fault)));
             }
         }
     }

@@ -299,20 +299,20 @@ impl Sim {
 
     /// Stops the store until [`Sim::recover`]. Every request is refused, and no lease expires.
     pub fn outage(&self) {
-        self.note(format_args!("outage()"));
+        self.store.timeline.fault(format_args!("outage()"));
         self.set_down(true);
     }
 
     /// Ends an outage and restarts every lease's TTL. With [`Profile::Redis`], the recovery delay begins instead, and
     /// overdue leases expire when that delay ends.
     pub fn recover(&self) {
-        self.note(format_args!("recover()"));
+        self.store.timeline.fault(format_args!("recover()"));
         self.set_down(false);
     }
 
     /// Drops the store's history, so that a watch which is behind has a gap. Consul and ZooKeeper have no history to drop.
     pub fn compact(&self) {
-        self.note(format_args!("compact()"));
+        self.store.timeline.fault(format_args!("compact()"));
         if self.profile.capabilities().contains(Capabilities::WATCH_RESUME) {
             // This only fails for a future revision, and `None` means the current one.
             let _ = self.store.compact(None);
@@ -325,7 +325,7 @@ impl Sim {
     ///
     /// Returns how many writes were lost. Writes that precede a compaction or an earlier loss are never lost.
     pub fn lose_writes(&self, count: u64) -> u64 {
-        self.note(format_args!("lose_writes({count})"));
+        self.store.timeline.fault(format_args!("lose_writes({count})"));
         self.clients.lock().by_name.values().for_each(|client| client.link.change(|link| link.connection += 1));
         self.store.lose_writes(count)
     }
@@ -360,12 +360,8 @@ impl Sim {
     /// Returns the names of the clients that random faults can hit.
     pub(crate) fn exposed(&self) -> Vec<String> {
         let clients = self.clients.lock();
-        clients
-            .by_name
-            .iter()
-            .filter(|(_, client)| !client.link.now().is_spared)
-            .map(|(name, _)| name.clone())
-            .collect()
+        let exposed = clients.by_name.iter().filter(|(_, client)| !client.link.now().is_spared);
+        exposed.map(|(name, _)| name.clone()).collect()
     }
 
     fn set_down(&self, is_down: bool) {
@@ -382,16 +378,12 @@ impl Sim {
     fn change_link(&self, client: &str, fault: fmt::Arguments<'_>, change: impl Fn(&mut Link)) -> usize {
         let mut clients = self.clients.lock();
         let client = clients.named(client);
-        self.note(fault);
+        self.store.timeline.fault(fault);
         if client.link.now().has_crashed {
             change(&mut client.since_crash);
         }
         client.link.change(change);
         client.number
-    }
-
-    fn note(&self, fault: fmt::Arguments<'_>) {
-        self.store.timeline.fault(fault);
     }
 }
 

@@ -1,7 +1,6 @@
 //! The data of a simulation: the index of the memory store, on tokio's clock.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::ops::ControlFlow;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime};
@@ -11,7 +10,7 @@ use kvdb_core::internal::random::Generator;
 use kvdb_mvcc::{Clock, Found, Index, LeaseNumber, LeaseUpdate, Meta, Stage};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 use crate::epoch::{Epoch, Losses};
 use crate::timeline::Timeline;
@@ -61,7 +60,6 @@ struct Data {
 #[derive(Debug)]
 pub(crate) struct Store {
     data: Mutex<Data>,
-    began: Instant,
     /// How long the keys of an expired lease stay.
     lag: Duration,
     /// Wakes the task that ends leases.
@@ -76,7 +74,6 @@ impl Store {
     pub(crate) fn start(lag: Duration, random: Generator) -> Arc<Self> {
         let store = Arc::new(Self {
             data: Mutex::default(),
-            began: Instant::now(),
             lag,
             deadlines_changed: Arc::default(),
             timeline: Arc::new(Timeline::new()),
@@ -219,7 +216,7 @@ impl Store {
         let old = std::mem::take(&mut data.index).mvcc;
         let kept = Revision::new(old.revision().get().saturating_sub(count)).max(old.compacted());
         data.index = Index::restore(old.revision().next(), old.revision().next());
-        let ControlFlow::<Infallible>::Continue(()) = old.scan(&KeyRange::all(), kept, false, |key, version| {
+        let ControlFlow::<!>::Continue(()) = old.scan(&KeyRange::all(), kept, false, |key, version| {
             data.index.restore_row(key.clone(), version.meta, version.state.clone());
             ControlFlow::Continue(())
         });
@@ -268,7 +265,7 @@ impl Drop for Store {
 
 impl Clock for Store {
     fn now(&self) -> Duration {
-        self.began.elapsed()
+        self.timeline.began.elapsed()
     }
 
     fn wall(&self) -> SystemTime {

@@ -1,13 +1,13 @@
 //! Access control: a request must come from this machine and have the token. Requests from other sites are refused.
 
-use std::sync::Arc;
-
 use axum::extract::{Request, State};
 use axum::http::header::{self, HeaderName, HeaderValue};
 use axum::http::{Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use subtle::ConstantTimeEq as _;
+
+use crate::page::AppState;
 
 /// Headers for every response. The page may load only its own files, and the browser rejects script-generated markup.
 const HEADERS: [(HeaderName, &str); 4] = [
@@ -65,8 +65,8 @@ impl Access {
     }
 }
 
-pub(crate) async fn guard(State(access): State<Arc<Access>>, request: Request, next: Next) -> Response {
-    let mut response = match access.refusal(&request) {
+pub(crate) async fn guard(State(app): AppState, request: Request, next: Next) -> Response {
+    let mut response = match app.access.refusal(&request) {
         Some(why) => (StatusCode::FORBIDDEN, why).into_response(),
         None => next.run(request).await,
     };

@@ -10,7 +10,7 @@ use kvdb::{ListOptions, Target};
 use serde::Deserialize;
 use serde_json::json;
 
-use crate::page::Shared;
+use crate::page::AppState;
 use crate::reply::{Name, Reply};
 
 /// The number of entries per page.
@@ -34,7 +34,7 @@ pub(crate) struct Browse {
 }
 
 /// Returns `keys` and the start of the `next` page. Except in a search, entries that end with a slash are directories.
-pub(crate) async fn keys(State(app): Shared, Query(browse): Query<Browse>) -> Reply {
+pub(crate) async fn keys(State(app): AppState, Query(browse): Query<Browse>) -> Reply {
     let directory = browse.directory.0;
     let from = browse.from.map_or_else(|| directory.clone(), |from| from.0);
     let search = browse.search.map(|text| text.0.to_lowercase());

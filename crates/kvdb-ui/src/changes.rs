@@ -14,16 +14,16 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 
 use crate::coordination::Cluster;
-use crate::page::Shared;
+use crate::page::AppState;
 
 /// How many changes are kept. A tab that falls further behind reloads everything that it shows.
 const KEPT: usize = 500;
 
 /// How long a tab waits for a change.
-const WAIT: Duration = Duration::from_secs(25);
+const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// The pause between two checks of the store, and before a watch that has ended is opened again.
-const PAUSE: Duration = Duration::from_secs(2);
+const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default)]
 pub(crate) struct Changes(watch::Sender<Log>);
@@ -88,14 +88,14 @@ impl Changes {
             loop {
                 let ended = self.follow_keys(kv).await;
                 self.report(|log| &mut log.unwatched, ended.err());
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
         };
         let locks = async {
             loop {
                 // Ignore the error here, because the request that lists the locks reports it.
                 let _ = self.follow_locks(kv).await;
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
         };
         let health = async {
@@ -106,7 +106,7 @@ impl Changes {
                 self.report_quorum(
                     is_out && matches!(Cluster::of(kv).await, Ok(Some(Cluster { has_quorum: false, .. }))),
                 );
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
         };
         tokio::select! { () = keys => {}, () = locks => {}, () = health => {} }
@@ -143,9 +143,9 @@ pub(crate) struct Position {
 }
 
 /// Waits for log entries after the position `after`. If `after` is omitted, returns the current position immediately.
-pub(crate) async fn next(State(app): Shared, Query(Position { after }): Query<Position>) -> Json<Value> {
+pub(crate) async fn next(State(app): AppState, Query(Position { after }): Query<Position>) -> Json<Value> {
     let mut log = app.changes.0.subscribe();
-    let _ = tokio::time::timeout(WAIT, log.wait_for(|log| Some(log.last) != after)).await;
+    let _ = tokio::time::timeout(LONG_POLL_TIMEOUT, log.wait_for(|log| Some(log.last) != after)).await;
     let log = log.borrow();
     let known = after.and_then(|after| log.entries.len().checked_sub(log.last.checked_sub(after)?));
     let entries: Vec<Value> =

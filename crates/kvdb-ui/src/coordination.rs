@@ -11,7 +11,7 @@ use kvdb::{AdminReply, AdminRequest, LockHolder, MemberInfo, Revision};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::page::Shared;
+use crate::page::AppState;
 use crate::reply::{Name, Reply};
 
 /// How long a member may take to reply, and how long the search for other domains may take.
@@ -22,7 +22,7 @@ pub(crate) fn milliseconds(time: Option<SystemTime>) -> Option<f64> {
     Some(time?.duration_since(UNIX_EPOCH).ok()?.as_secs_f64() * 1e3)
 }
 
-pub(crate) async fn locks(State(app): Shared) -> Reply {
+pub(crate) async fn locks(State(app): AppState) -> Reply {
     let holder = |holder: &LockHolder| {
         json!({
             "id": escape(&holder.id),
@@ -42,7 +42,7 @@ pub(crate) async fn locks(State(app): Shared) -> Reply {
 }
 
 /// Returns the domains nested inside this one that have locks. The search reads all key names.
-pub(crate) async fn lock_domains(State(app): Shared) -> Reply {
+pub(crate) async fn lock_domains(State(app): AppState) -> Reply {
     let found = tokio::time::timeout(WITHIN, LockInspector::new(&app.kv).other_domains()).await;
     let found = found.map_err(|_| Error::new(ErrorKind::Timeout, format!("it was stopped after {WITHIN:?}")))??;
     Ok(Json(found.iter().map(|name| escape(name)).collect()))
@@ -55,7 +55,7 @@ pub(crate) struct Held {
     token: u64,
 }
 
-pub(crate) async fn break_lock(State(app): Shared, Query(Held { key, token }): Query<Held>) -> Reply {
+pub(crate) async fn break_lock(State(app): AppState, Query(Held { key, token }): Query<Held>) -> Reply {
     if !LockInspector::new(&app.kv).break_lock(&key.0, Revision::new(token)).await? {
         let message = "that holder has left, or is not a kvdb process; nothing was removed";
         return Err(Error::new(ErrorKind::Modified, message).with_key(key.0).into());
@@ -88,7 +88,7 @@ impl Cluster {
 }
 
 /// Returns null for a store without members.
-pub(crate) async fn members(State(app): Shared) -> Reply {
+pub(crate) async fn members(State(app): AppState) -> Reply {
     let Some(Cluster { members, has_quorum }) = Cluster::of(&app.kv).await? else { return Ok(Json(Value::Null)) };
     let member = |member: &MemberInfo| {
         let role = match member {

@@ -9,7 +9,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use similar::TextDiff;
 
-use crate::page::Shared;
+use crate::page::AppState;
 use crate::reply::{Named, Reply};
 use crate::values::text_of;
 
@@ -29,7 +29,7 @@ const HISTORY_TIMEOUT: Duration = Duration::from_millis(50);
 const COMPARE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns the most recent `changes`, newest first, their `total`, and the revision before which they are `compacted`.
-pub(crate) async fn read(State(app): Shared, Query(Named { key }): Query<Named>) -> Reply {
+pub(crate) async fn read(State(app): AppState, Query(Named { key }): Query<Named>) -> Reply {
     let history = kvdb::recipes::history(&app.kv, &key.0).await?;
     let events = &history.events;
     let newest = events.iter().enumerate().rev().take(CHANGES);

@@ -39,7 +39,6 @@ const ASSETS: &[(&str, &str, &str)] = &[
 #[derive(Debug)]
 pub struct Page {
     listener: TcpListener,
-    access: Access,
     app: App,
 }
 
@@ -48,11 +47,11 @@ pub struct Page {
 pub(crate) struct App {
     pub(crate) kv: Handle,
     pub(crate) changes: Changes,
+    pub(crate) access: Access,
     title: String,
-    is_writable: bool,
 }
 
-pub(crate) type Shared = State<Arc<App>>;
+pub(crate) type AppState = State<Arc<App>>;
 
 impl Page {
     /// Listens on `port` of 127.0.0.1, or on any free port if it is 0. `title` is displayed, so keep secrets out of it.
@@ -62,21 +61,21 @@ impl Page {
     pub async fn bind(kv: &Handle, title: &str, port: u16) -> io::Result<Self> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await?;
         let access = Access::new(listener.local_addr()?.port());
-        let app = App { kv: kv.clone(), changes: Changes::default(), title: title.to_owned(), is_writable: false };
-        Ok(Self { listener, access, app })
+        let app = App { kv: kv.clone(), changes: Changes::default(), access, title: title.to_owned() };
+        Ok(Self { listener, app })
     }
 
     /// Sets whether the page can create, edit and delete keys, break locks, and retry or cancel jobs.
     #[must_use]
     pub const fn writable(mut self, is_writable: bool) -> Self {
-        (self.access.allows_writes, self.app.is_writable) = (is_writable, is_writable);
+        self.app.access.allows_writes = is_writable;
         self
     }
 
     /// Returns the address of the page. It has a random token: everybody who knows it can use the page from this machine.
     #[must_use]
     pub fn url(&self) -> String {
-        self.access.url()
+        self.app.access.url()
     }
 
     /// Serves the page until the future is dropped.
@@ -85,7 +84,7 @@ impl Page {
     /// Returns any I/O error from the HTTP server.
     pub async fn serve(self) -> io::Result<()> {
         let app = Arc::new(self.app);
-        let root = self.access.root();
+        let root = app.access.root();
         let to_root = Redirect::temporary(&root);
         let path = |name: &str| format!("{root}{name}");
         let assets = ASSETS.iter().fold(Router::new(), |router, (name, kind, content)| {
@@ -111,7 +110,7 @@ impl Page {
             .fallback((StatusCode::NOT_FOUND, "there is no such page: open the address that `kvdb ui` has printed"))
             // JSON escaping can expand one byte to six, and a diff needs two values.
             .layer(DefaultBodyLimit::max(16 * values::TEXT_BYTES))
-            .layer(middleware::from_fn_with_state(Arc::new(self.access), access::guard))
+            .layer(middleware::from_fn_with_state(Arc::clone(&app), access::guard))
             .with_state(Arc::clone(&app));
         tokio::select! {
             served = axum::serve(self.listener, router).into_future() => served,
@@ -120,12 +119,12 @@ impl Page {
     }
 }
 
-async fn store(State(app): Shared) -> Json<Value> {
+async fn store(State(app): AppState) -> Json<Value> {
     let has = |capability| app.kv.capabilities().contains(capability);
     Json(json!({
         "title": app.title,
         "domain": app.kv.info().domain,
-        "writable": app.is_writable,
+        "writable": app.access.allows_writes,
         "history": has(Capabilities::WATCH_RESUME),
     }))
 }

@@ -12,19 +12,19 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::coordination::milliseconds;
-use crate::page::Shared;
+use crate::page::AppState;
 use crate::reply::{Name, Named, Reply};
 
 /// How many jobs are shown, and how many characters of each value.
 const SHOWN_JOBS: usize = 50;
 const SHOWN_CHARS: usize = 200;
 
-pub(crate) async fn names(State(app): Shared) -> Reply {
+pub(crate) async fn names(State(app): AppState) -> Reply {
     Ok(Json(Queue::names(&app.kv).await?.iter().map(|name| escape(name)).collect()))
 }
 
 /// Returns the counts of a queue. No watch reports that a job becomes due, so `next_due_in_ms` says when to ask again.
-pub(crate) async fn counts(State(app): Shared, Query(Named { key }): Query<Named>) -> Reply {
+pub(crate) async fn counts(State(app): AppState, Query(Named { key }): Query<Named>) -> Reply {
     let queue = Queue::new(&app.kv, &key.0);
     let stats = queue.stats().await?;
     let mut due_times = Vec::new();
@@ -58,7 +58,7 @@ fn text_of(job: &JobInfo) -> Cow<'_, str> {
 }
 
 /// Returns the first `jobs` of a state, and whether there are `more`.
-pub(crate) async fn jobs(State(app): Shared, Query(Listed { key, state }): Query<Listed>) -> Reply {
+pub(crate) async fn jobs(State(app): AppState, Query(Listed { key, state }): Query<Listed>) -> Reply {
     let states = [JobState::Waiting, JobState::Running, JobState::Retrying, JobState::Scheduled, JobState::Dead];
     let state = states.into_iter().find(|known| known.to_string() == state);
     let state = state.ok_or_else(|| Error::invalid("this is not a state of a job"))?;
@@ -88,23 +88,23 @@ pub(crate) struct Chosen {
 }
 
 /// Returns the whole value of a job.
-pub(crate) async fn job_value(State(app): Shared, Query(Chosen { key, id }): Query<Chosen>) -> Reply {
+pub(crate) async fn job_value(State(app): AppState, Query(Chosen { key, id }): Query<Chosen>) -> Reply {
     let job = Queue::new(&app.kv, &key.0).job(&id.0).await?;
     let job = job.ok_or_else(|| Error::new(ErrorKind::NotFound, "the job has finished, or has been removed"))?;
     Ok(Json(json!({ "text": text_of(&job) })))
 }
 
-pub(crate) async fn revive(State(app): Shared, Query(Chosen { key, id }): Query<Chosen>) -> Reply {
+pub(crate) async fn revive(State(app): AppState, Query(Chosen { key, id }): Query<Chosen>) -> Reply {
     Queue::new(&app.kv, &key.0).revive(&id.0).await?;
     Ok(Json(Value::Null))
 }
 
-pub(crate) async fn make_due(State(app): Shared, Query(Chosen { key, id }): Query<Chosen>) -> Reply {
+pub(crate) async fn make_due(State(app): AppState, Query(Chosen { key, id }): Query<Chosen>) -> Reply {
     let is_done = Queue::new(&app.kv, &key.0).make_due(&id.0).await?;
     done_or_moved(is_done, "the job is no longer retrying or scheduled; nothing was changed", id)
 }
 
-pub(crate) async fn cancel(State(app): Shared, Query(Chosen { key, id }): Query<Chosen>) -> Reply {
+pub(crate) async fn cancel(State(app): AppState, Query(Chosen { key, id }): Query<Chosen>) -> Reply {
     let is_done = Queue::new(&app.kv, &key.0).cancel(&id.0).await?;
     done_or_moved(is_done, "the job is running, has finished or is dead; nothing was removed", id)
 }

@@ -9,7 +9,7 @@ use kvdb::prelude::*;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::page::Shared;
+use crate::page::AppState;
 use crate::reply::{Name, Named, Reply};
 
 /// The size limit for showing a value as text. `RAW_BYTES` is how many bytes are shown as numbers.
@@ -25,7 +25,7 @@ pub(crate) fn text_of(pair: &KvPair) -> Option<&str> {
 }
 
 /// Returns the key, or null. Revisions are strings, because JavaScript numbers have only 53 bits of precision.
-pub(crate) async fn read(State(app): Shared, Query(Named { key }): Query<Named>) -> Reply {
+pub(crate) async fn read(State(app): AppState, Query(Named { key }): Query<Named>) -> Reply {
     let Some(pair) = app.kv.get(&key.0).await? else { return Ok(Json(Value::Null)) };
     Ok(Json(json!({
         "key": escape(&pair.key),
@@ -56,7 +56,7 @@ pub(crate) struct Shown {
 
 /// Writes a value, and returns the key as it is stored, which can differ from how it was typed.
 pub(crate) async fn write(
-    State(app): Shared,
+    State(app): AppState,
     Query(Shown { key, revision }): Query<Shown>,
     Json(text): Json<String>,
 ) -> Reply {
@@ -75,7 +75,7 @@ pub(crate) async fn write(
     Ok(Json(json!({ "key": escape(&pair.key), "revision": pair.modified_index.to_string() })))
 }
 
-pub(crate) async fn delete(State(app): Shared, Query(Shown { key, revision }): Query<Shown>) -> Reply {
+pub(crate) async fn delete(State(app): AppState, Query(Shown { key, revision }): Query<Shown>) -> Reply {
     let revision = revision.ok_or_else(|| Error::invalid("a deletion needs the revision of the key"))?;
     app.kv.delete(&key.0).if_revision(revision).await?;
     Ok(Json(Value::Null))

@@ -49,15 +49,13 @@ fn previous(change: &mut Change) -> &mut Option<Entry> {
 }
 
 fn one_batch(last: BTreeMap<Key, Change>, at: Revision) -> Option<Result<Changes>> {
-    let mut changes: Vec<Change> = last
-        .into_values()
-        .map(|change| match change {
-            Change::Delete { key, previous, expired: _, revision: _ } => {
-                Change::Delete { key, previous, expired: false, revision: at }
-            }
-            put => put,
-        })
-        .collect();
+    let mut changes = Vec::from_iter(last.into_values());
+    for change in &mut changes {
+        if let Change::Delete { revision, expired, .. } = change {
+            *revision = at;
+            *expired = false;
+        }
+    }
     changes.sort_by_key(|change| match change {
         Change::Put { entry, .. } => (false, entry.modified),
         Change::Delete { revision, .. } => (true, *revision),
