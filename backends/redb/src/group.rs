@@ -232,13 +232,16 @@ pub(crate) fn write_leases(
     // Write only each lease's last update, so that many keep-alives write one row.
     let mut written = HashSet::new();
     for update in updates.iter().rev() {
+        let (LeaseUpdate::Set { id, .. } | LeaseUpdate::Remove(id)) = *update;
+        if !written.insert(id) {
+            continue;
+        }
         match *update {
-            LeaseUpdate::Set { id, ttl, deadline } if written.insert(id) => {
+            LeaseUpdate::Set { ttl, deadline, .. } => {
                 let at = wall.saturating_add(deadline.saturating_sub(now));
                 table.insert(id.get(), (millis(ttl), millis(at)))?;
             }
-            LeaseUpdate::Remove(id) if written.insert(id) => drop(table.remove(id.get())?),
-            LeaseUpdate::Set { .. } | LeaseUpdate::Remove(_) => {}
+            LeaseUpdate::Remove(_) => drop(table.remove(id.get())?),
         }
     }
     Ok(())

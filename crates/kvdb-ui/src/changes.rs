@@ -23,7 +23,7 @@ const KEPT: usize = 500;
 const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// The pause between two checks of the store, and before a watch that has ended is opened again.
-const RETRY_DELAY: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default)]
 pub(crate) struct Changes(watch::Sender<Log>);
@@ -88,14 +88,14 @@ impl Changes {
             loop {
                 let ended = self.follow_keys(kv).await;
                 self.report(|log| &mut log.unwatched, ended.err());
-                tokio::time::sleep(RETRY_DELAY).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
         let locks = async {
             loop {
                 // Ignore the error here, because the request that lists the locks reports it.
                 let _ = self.follow_locks(kv).await;
-                tokio::time::sleep(RETRY_DELAY).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
         let health = async {
@@ -106,7 +106,7 @@ impl Changes {
                 self.report_quorum(
                     is_out && matches!(Cluster::of(kv).await, Ok(Some(Cluster { has_quorum: false, .. }))),
                 );
-                tokio::time::sleep(RETRY_DELAY).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
         tokio::select! { () = keys => {}, () = locks => {}, () = health => {} }

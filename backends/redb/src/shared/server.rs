@@ -41,8 +41,8 @@ const PROGRESS: Duration = Duration::from_millis(200);
 /// How often the owner checks that its socket is still there.
 const CHECK: Duration = Duration::from_millis(200);
 
-/// Serves peers until the sender of `leave` is dropped, the store ends, or an owner without a socket is asked to hand over. Then closes the
-/// file and sends the result to the returned receiver.
+/// Serves peers until the sender of `leave` is dropped, the store ends, or an owner without a socket is asked to hand over.
+/// Then closes the file and sends the result to the returned receiver.
 pub(super) fn start(
     backend: Arc<RedbBackend>,
     socket: Socket,

@@ -202,7 +202,7 @@ impl LockDelay for Injected {
     }
 }
 
-/// Returns the lock delay of a store that a decorator wraps, because that decorator offers one only if the store has.
+/// Returns the wrapped store's lock delay, for a decorator that offers `LockDelay` whenever that store does.
 ///
 /// # Errors
 /// Returns `Internal` if the store has none.

@@ -42,15 +42,15 @@ impl Core {
         let mut blind = without_reads(txn, fence);
         let mut unknown: Option<(Error, Batch)> = None;
         loop {
-            let is_blind = blind.is_some();
-            let view = match is_blind {
-                true => View::default(),
-                false => self
-                    .view(txn, fence, deadline)
-                    .await
-                    .map_err(|error| unknown.take().map_or(error, |(unknown, _)| unknown))?,
+            let (guessed, view) = match blind.take() {
+                Some(choice) => (Some(choice), View::default()),
+                None => match self.view(txn, fence, deadline).await {
+                    Ok(view) => (None, view),
+                    Err(error) => return Err(unknown.map_or(error, |(unknown, _)| unknown)),
+                },
             };
-            let choice = blind.take().unwrap_or_else(|| choose(txn, fence, &view));
+            let is_blind = guessed.is_some();
+            let choice = guessed.unwrap_or_else(|| choose(txn, fence, &view));
             // An identical batch is applied at most once. If the batch differs, a key has been written since, perhaps
             // by the first attempt, so we must not also run the other branch.
             if let Some((error, _)) = unknown.take_if(|(_, sent)| *sent != choice.batch) {

@@ -10,7 +10,6 @@
 
 use std::collections::VecDeque;
 use std::fmt;
-use std::mem::DropGuard;
 use std::ops::Deref;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
@@ -259,25 +258,25 @@ impl Held {
         let loss = loop {
             let timer = OptionFuture::from(too_long.map(|(_, at)| tokio::time::sleep_until(at)));
             tokio::select! {
-                            biased;
-                            _ = self.until_ended() => return,
-                            () = core.until_closed() => {
-                                self.end(HoldState::Closed);
-                                return;
-                            }
-                            () = self.session.until_lost() => break Loss::Lease,
-                            loss = &mut key_gone => break loss,
-                            Some(()) = timer => {
-                                // Check the state, because a release notifies this task only after the store has replied.
-                                if let Some((hold, _)) = too_long.take().filter(|_| *self.state.borrow() == HoldState::Held) {
-                                    let message = format!("held for longer than {hold:?}; it stays held");
-                                    tracing::warn!(event = "lock_held_too_long", lock = name, "a lock is {message}");
-                                    let error = Error::new(ErrorKind::LockHoldTimeout, message);
-                                    // The callback may block for long, and the loss must still be detected.
-            self.report_later(error);
-                                }
-                            }
-                        }
+                biased;
+                _ = self.until_ended() => return,
+                () = core.until_closed() => {
+                    self.end(HoldState::Closed);
+                    return;
+                }
+                () = self.session.until_lost() => break Loss::Lease,
+                loss = &mut key_gone => break loss,
+                Some(()) = timer => {
+                    // Check the state, because a release notifies this task only after the store has replied.
+                    if let Some((hold, _)) = too_long.take().filter(|_| *self.state.borrow() == HoldState::Held) {
+                        let message = format!("held for longer than {hold:?}; it stays held");
+                        tracing::warn!(event = "lock_held_too_long", lock = name, "a lock is {message}");
+                        let error = Error::new(ErrorKind::LockHoldTimeout, message);
+                        // The callback may block for long, and the loss must still be detected.
+                        self.report_later(error);
+                    }
+                }
+            }
         };
         let leaves_now = loss == Loss::Broken || (self.session.is_dedicated && !self.session.has_delay);
         let has_leftovers = !leaves_now && (loss == Loss::Lease || self.session.has_delay);
@@ -581,28 +580,37 @@ impl Locks {
 
     /// Deletes the keys of a lock that has ended.
     async fn release(&self, held: &Held, debt: Debt, options: CallOptions) -> Result<()> {
-        // If this call fails or is dropped, the release is finished in the background.
-        let mut is_owed = DropGuard::new(debt != Debt::Nothing && !self.core.is_closed(), |is_owed| {
-            if is_owed {
-                self.leave_later(held.written(), &held.session);
-            }
-            held.notify();
-        });
-        if *is_owed && debt == Debt::Leftovers {
-            *is_owed = self.leave(held.written(), &held.session, &mut Deadline::new(AFTER_LOSS)).await.is_err();
-        } else if *is_owed {
+        let mut release = Release { held, has_left: debt == Debt::Nothing || self.core.is_closed() };
+        if !release.has_left && debt == Debt::Leftovers {
+            release.has_left = self.leave(held.written(), &held.session, &mut Deadline::new(AFTER_LOSS)).await.is_ok();
+        } else if !release.has_left {
             let seat = held.take_seat();
             let existed = self.leave(held.written(), &held.session, &mut self.core.deadline(options.timeout)).await?;
-            *is_owed = false;
+            release.has_left = true;
             if let Some(seat) = seat.filter(|_| existed) {
                 seat.hand_over(held.key.1);
             }
-            let has_shortcuts = self.core.backend.extras().lock_queues.is_some();
-            if !held.session.is_dedicated && !held.session.has_delay && !has_shortcuts {
+            if !held.session.is_dedicated && !held.session.has_delay && self.core.backend.extras().lock_queues.is_none()
+            {
                 self.waiter_ids.give_back(&held.key.0, held.key.1);
             }
         }
         Ok(())
+    }
+}
+
+/// A release that is finished in the background if its call fails or is dropped.
+struct Release<'a> {
+    held: &'a Held,
+    has_left: bool,
+}
+
+impl Drop for Release<'_> {
+    fn drop(&mut self) {
+        if !self.has_left {
+            self.held.locks.leave_later(self.held.written(), &self.held.session);
+        }
+        self.held.notify();
     }
 }
 

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use futures_core::stream::BoxStream;
 use futures_util::StreamExt;
-use tokio::sync::broadcast::error::TryRecvError;
+use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 use tokio::task::coop::consume_budget;
 
 use self::recover::{Recovery, compacted};
@@ -72,6 +72,13 @@ struct Listing {
     last: Option<(Key, Revision)>,
 }
 
+/// What a watch receives from the shared feed.
+enum Received {
+    Message(Arc<Message>),
+    /// The backlog has overflowed, or the feed has ended.
+    Behind,
+}
+
 /// The event after the present state.
 #[derive(Clone, Copy)]
 enum Closing {
@@ -118,7 +125,7 @@ impl Reader {
             let event = match self.try_receive() {
                 Some(received) => {
                     consume_budget().await;
-                    self.follow(received.ok()).await?
+                    self.follow(received).await?
                 }
                 None => {
                     let core = Arc::clone(&self.watches.core);
@@ -137,12 +144,15 @@ impl Reader {
     }
 
     /// Returns the shared feed's next message if it is ready and the watch is currently reading that feed.
-    fn try_receive(&mut self) -> Option<Result<Arc<Message>, TryRecvError>> {
+    fn try_receive(&mut self) -> Option<Received> {
         if self.listing.is_some() || self.own.is_some() {
             return None;
         }
-        Some(self.subscription.as_mut()?.messages.try_recv())
-            .filter(|received| !matches!(received, Err(TryRecvError::Empty)))
+        match self.subscription.as_mut()?.messages.try_recv() {
+            Ok(message) => Some(Received::Message(message)),
+            Err(TryRecvError::Empty) => None,
+            Err(TryRecvError::Lagged(_) | TryRecvError::Closed) => Some(Received::Behind),
+        }
     }
 
     /// Reads a listing page, a step from the watch's own feed, or a message from the shared feed. Returns the first
@@ -171,16 +181,21 @@ impl Reader {
             }
             return Ok(event);
         }
-        let message = match &mut self.subscription {
-            Some(shared) => shared.messages.recv().await.ok(),
-            None => None,
+        let received = match &mut self.subscription {
+            Some(shared) => match shared.messages.recv().await {
+                Ok(message) => Received::Message(message),
+                Err(RecvError::Lagged(_) | RecvError::Closed) => Received::Behind,
+            },
+            None => Received::Behind,
         };
-        self.follow(message).await
+        self.follow(received).await
     }
 
-    /// Handles a message of the shared feed. There is none if the backlog has overflowed, or the feed has ended.
-    async fn follow(&mut self, message: Option<Arc<Message>>) -> Result<Option<Event>> {
-        let Some(message) = message else { return self.recover(Recovery::CatchUp).await.map(|()| None) };
+    async fn follow(&mut self, received: Received) -> Result<Option<Event>> {
+        let message = match received {
+            Received::Message(message) => message,
+            Received::Behind => return self.recover(Recovery::CatchUp).await.map(|()| None),
+        };
         match message.as_ref() {
             // Either this watch has listed a newer state, or the store was restored to an older one. Only reading the
             // current state can tell which.
