@@ -1,35 +1,26 @@
-//! Defines the stores under test, and the tests and helpers that they share.
+//! Defines the stores under test, and the tests that they share, with one module for each subject.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 // Some helpers are only for stores on servers.
 #![cfg_attr(not(feature = "all-stores"), allow(dead_code))]
 
-pub mod command;
+// It comes first, because the subjects use its `tests!` macro.
+#[macro_use]
+pub mod harness;
+
+mod calls;
 pub mod compat;
-pub mod coverage;
-pub mod demo;
-pub mod dumps;
-mod engine;
-pub mod facade;
-mod faults;
-mod foreign;
-pub mod guide;
-pub mod mirror;
-pub mod mutual_exclusion;
-pub mod network;
-pub mod outages;
+pub mod copies;
+pub mod faults;
+pub mod handles;
+mod keys;
+mod leases;
+pub mod locks;
 pub mod portworx;
-pub mod profiles;
-pub mod queue_commands;
-pub mod queue_costs;
-mod run;
-pub mod server_replacement;
-mod simulated;
-pub mod statements;
-mod stores;
-pub mod tags;
-pub mod tiers;
-mod wrapped_stores;
+pub mod recipes;
+pub mod stores;
+mod transactions;
+mod watches;
 pub mod wrappers;
 
-pub use run::{Phase, Tier, connect, is_long, is_soak, runtime, seed};
+pub use harness::run::{Phase, Tier, connect, is_long, is_soak, runtime, seed};
 pub use stores::{Stores, Unit, ignore_without_server, list_test, stores};

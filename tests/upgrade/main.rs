@@ -14,7 +14,7 @@ use std::process::ExitCode;
 
 use client::Version::{Present, Released};
 use client::{Client, Version};
-use kvdb_tests::network;
+use kvdb_tests::stores::network;
 use libtest_mimic::{Arguments, Trial};
 
 type Scenario = fn(Client, Client);

@@ -2,6 +2,7 @@
 
 mod code_server;
 mod events;
+pub mod guide;
 mod kvi;
 mod locks;
 mod registry;
@@ -20,8 +21,8 @@ use kvdb_compat::libkv::KvStore;
 use kvdb_testsuite::{Fixture, Proof, Store};
 use libtest_mimic::{Failed, Trial};
 
-use crate::run::block_on;
-use crate::tags::{Tag, Tagged as _};
+use crate::harness::run::block_on;
+use crate::harness::tags::{Tag, Tagged as _};
 
 type Run = fn(On) -> Pin<Box<dyn Future<Output = Proof> + Send>>;
 

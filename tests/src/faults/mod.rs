@@ -1,4 +1,5 @@
-//! The parts from which each store builds its fault scenarios: a load, faults of servers and connections, and checks.
+//! Tests failing servers and connections. Most modules are the parts from which each store builds its fault scenarios: a
+//! load, faults and checks. `main.rs` is the program that runs these scenarios, and `crash` is a separate program.
 // What a run proved is in its numbers.
 #![allow(clippy::print_stdout)]
 
@@ -12,7 +13,9 @@ mod locks;
 mod outage;
 pub(crate) mod quorum;
 mod run;
+pub mod same_outage;
 pub(crate) mod scenarios;
+pub mod server_replacement;
 pub(crate) mod watch;
 mod watchers;
 
@@ -21,7 +24,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use kvdb_testsuite::Store;
 use libtest_mimic::{Failed, Trial};
 
-use crate::tags::{Tag, Tagged as _};
+use crate::harness::tags::{Tag, Tagged as _};
 
 /// A run on a store of this process, by its seed.
 type Run = fn(&Arc<dyn Store>, u64) -> Result<(), Failed>;

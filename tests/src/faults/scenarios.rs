@@ -3,8 +3,8 @@
 use std::io;
 use std::sync::Arc;
 
+use crate::harness::tags::{Tag, Tagged as _};
 use crate::is_long;
-use crate::tags::{Tag, Tagged as _};
 use libtest_mimic::{Failed, Trial};
 
 use super::cluster::{self, Fault, Servers, inject_faults, opener};

@@ -10,9 +10,9 @@ use kvdb_testsuite::{Proof, ensure, ensure_eq};
 use libtest_mimic::Trial;
 use tokio::sync::mpsc;
 
-use crate::network;
-use crate::run::test;
+use crate::harness::run::test;
 use crate::stores::Unit;
+use crate::stores::network;
 
 const NAME: &str = "13.19 compat=portworx: an expired key is a KVDelete in watches, callbacks and collectors";
 

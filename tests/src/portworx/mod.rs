@@ -14,9 +14,9 @@ use kvdb_testsuite::Proof;
 use libtest_mimic::Trial;
 use tempfile::TempDir;
 
-use crate::network;
-use crate::run::test;
+use crate::harness::run::test;
 use crate::stores::Unit;
+use crate::stores::network;
 
 /// A store of its own for one test.
 #[derive(Debug)]

@@ -8,9 +8,9 @@ use kvdb_core::{Backend, Capabilities, Limits, Options, Result};
 use kvdb_testsuite::{Coverage, Fixture, Store};
 
 use super::{Place, Unit, WITHOUT_USERS_AND_MEMBERS, Way};
-use crate::engine::{ALL, FOR_ITS_KIND};
 use crate::faults;
-use crate::simulated::Simulation;
+use crate::harness::tables::{ALL, FOR_ITS_KIND};
+use crate::stores::simulated::Simulation;
 
 pub(super) const UNIT: Unit = Unit {
     name: "memory",

@@ -3,14 +3,19 @@
 
 #[cfg(feature = "consul")]
 mod consul;
+pub mod demo;
 #[cfg(feature = "etcd")]
 mod etcd;
 mod memory;
+pub mod network;
 #[cfg(feature = "postgres")]
 mod postgres;
+pub mod profiles;
 mod redb;
 #[cfg(feature = "redis")]
 mod redis;
+mod simulated;
+mod wrapped;
 #[cfg(feature = "zookeeper")]
 mod zookeeper;
 
@@ -20,11 +25,11 @@ use kvdb_core::registry::BackendFactory;
 use kvdb_testsuite::{Coverage, Store, Test};
 use libtest_mimic::{Completion, Trial};
 
-use crate::engine::{self, RunsOn};
-use crate::network::{Network, Servers, Setup};
-use crate::simulated::Simulation;
-use crate::statements::name_and_store;
-use crate::wrapped_stores::wrapped;
+use crate::harness::statements::name_and_store;
+use crate::harness::tables::{self, RunsOn};
+use crate::stores::network::{Network, Servers, Setup};
+use crate::stores::simulated::Simulation;
+use crate::stores::wrapped::wrapped;
 
 /// The stores in this build.
 pub(crate) static UNITS: &[Unit] = &[
@@ -146,7 +151,7 @@ impl Stores {
             let is_shown = |test: &&Test| backend == Coverage::Whole || store.runs(test);
             mixed(
                 kvdb_testsuite::tests_on(&store, kvdb_testsuite::tests(), backend),
-                kvdb_testsuite::tests_on(&store, engine::tests(engine).filter(is_shown), Coverage::Whole),
+                kvdb_testsuite::tests_on(&store, tables::tests(engine).filter(is_shown), Coverage::Whole),
             )
         });
         tests.collect()

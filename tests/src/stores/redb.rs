@@ -11,9 +11,9 @@ use kvdb_testsuite::{Coverage, Fixture, Store};
 use tokio::sync::Mutex;
 
 use super::{Place, Unit, WITHOUT_USERS_AND_MEMBERS, Way};
-use crate::engine::ON_EVERY_STORE;
 use crate::faults;
-use crate::simulated::Simulation;
+use crate::harness::tables::ON_EVERY_STORE;
+use crate::stores::simulated::Simulation;
 
 pub(super) const UNIT: Unit = Unit {
     name: "redb",

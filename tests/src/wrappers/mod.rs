@@ -79,7 +79,7 @@ fn trial(store: &Arc<dyn Store>, name: &str, run: Run, clock: Clock) -> Trial {
         // There is only one thread, so that a subscriber of this thread gets every line of the test.
         let runtime =
             tokio::runtime::Builder::new_current_thread().enable_all().start_paused(clock == Clock::Paused).build()?;
-        let limit = crate::run::LIMIT;
+        let limit = crate::harness::run::LIMIT;
         let proof = runtime.block_on(async {
             let fixture = store.exclusive_fixture().await.map_err(kvdb_testsuite::Failure::from)?;
             // Makes the linked wrappers known, as opening a store through the facade does.

@@ -4,8 +4,8 @@ use kvdb_servers::{Consul, ConsulSetup, Etcd, EtcdSetup};
 use kvdb_testsuite::{Proof, ensure, ensure_eq};
 use serde_json::{Value, json};
 
-use crate::command::command;
-use crate::foreign::{Other, kvdb};
+use crate::harness::command::command;
+use crate::keys::foreign::{Other, kvdb};
 
 /// A leader's key: writing its value must not detach it from the leader's session.
 pub(super) fn held() -> Proof {

@@ -6,7 +6,6 @@
 mod errors;
 mod faults;
 mod foreign;
-mod portworx_locks;
 mod restored;
 
 use std::time::Duration;
@@ -19,12 +18,13 @@ use libtest_mimic::Trial;
 
 use super::{Place, Unit};
 use crate::Tier;
-use crate::engine::{ALL, ON_EVERY_STORE};
-use crate::network::{
+use crate::harness::run;
+use crate::harness::tables::{ALL, ON_EVERY_STORE};
+use crate::locks::consul_interop;
+use crate::stores::network::{
     PREFIX, Servers, Setup, depends_on_batches, depends_on_members, depends_on_rights, without_kept_leases,
 };
-use crate::run;
-use crate::simulated::Simulation;
+use crate::stores::simulated::Simulation;
 
 pub(super) const UNIT: Unit = Unit {
     name: "consul",
@@ -116,15 +116,15 @@ fn shared_consul() -> ConsulSetup {
 }
 
 fn own_tests() -> Vec<Trial> {
-    let test = |name, run| crate::foreign::test(USUAL.label, name, run);
+    let test = |name, run| crate::keys::foreign::test(USUAL.label, name, run);
     vec![
-        test(crate::foreign::USED, || crate::foreign::run(Consul::start(ConsulSetup::default())?)),
+        test(crate::keys::foreign::USED, || crate::keys::foreign::run(Consul::start(ConsulSetup::default())?)),
         test("command: a put leaves the session of another program on its key", foreign::held),
         test("command: a server that is not Consul is not an empty store", foreign::not_consul),
-        run::test("8.13 a Go process on Consul and we wait for each other [consul]", portworx_locks::on_consul),
+        run::test("8.13 a Go process on Consul and we wait for each other [consul]", consul_interop::on_consul),
         run::test(
             "8.13 the key of a dead Go process on Consul is taken over, data is not [consul]",
-            portworx_locks::abandoned,
+            consul_interop::abandoned,
         ),
     ]
 }

@@ -5,7 +5,6 @@
 mod admin;
 mod faults;
 mod roundtrips;
-mod shared_locks;
 
 use std::io;
 use std::time::Duration;
@@ -18,14 +17,14 @@ use libtest_mimic::Trial;
 
 use super::{Place, Unit};
 use crate::Tier;
-use crate::engine::{FOR_ITS_KIND, IN_SIMULATED_TIME, ON_EVERY_STORE};
-use crate::foreign;
-use crate::network::{
+use crate::harness::tables::{FOR_ITS_KIND, IN_SIMULATED_TIME, ON_EVERY_STORE};
+use crate::harness::tags::Tag;
+use crate::keys::foreign;
+use crate::stores::network::{
     PREFIX, Servers, Setup, USER, as_user, depends_on_batches, depends_on_members, depends_on_rights,
     without_kept_leases,
 };
-use crate::simulated::Simulation;
-use crate::tags::Tag;
+use crate::stores::simulated::Simulation;
 
 pub(super) const UNIT: Unit = Unit {
     name: "etcd",
@@ -114,7 +113,7 @@ const SETUPS: &[Setup] = &[
 fn own_tests() -> Vec<Trial> {
     let mut tests = admin::tests();
     tests.push(foreign::test(USUAL.label, foreign::USED, || foreign::run(Etcd::start(EtcdSetup::default())?)));
-    tests.extend(shared_locks::tests());
+    tests.extend(crate::locks::etcd_interop::tests());
     tests.extend(roundtrips::tests());
     tests
 }

@@ -2,8 +2,8 @@
 
 use std::io;
 
+use crate::harness::tags::{Tag, Tagged as _};
 use crate::is_long;
-use crate::tags::{Tag, Tagged as _};
 use kvdb::prelude::*;
 use kvdb_servers::{Postgres, PostgresSetup};
 use libtest_mimic::{Failed, Trial};

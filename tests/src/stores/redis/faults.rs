@@ -9,8 +9,8 @@ use libtest_mimic::{Failed, Trial};
 use crate::faults::cluster::{Fault, Servers};
 use crate::faults::holder;
 use crate::faults::scenarios::{Start, Way, under_load};
+use crate::harness::tags::{Tag, Tagged as _};
 use crate::is_long;
-use crate::tags::{Tag, Tagged as _};
 
 /// Starts a server. Its clients have no recovery delay, so that locks change hands between the kills.
 fn start() -> io::Result<Servers> {

@@ -13,9 +13,9 @@ use kvdb_testsuite::Coverage;
 
 use super::{Place, Unit};
 use crate::Tier;
-use crate::engine::ON_EVERY_STORE;
-use crate::network::{Login, Servers, Setup, depends_on_rights, without_kept_leases};
-use crate::simulated::Simulation;
+use crate::harness::tables::ON_EVERY_STORE;
+use crate::stores::network::{Login, Servers, Setup, depends_on_rights, without_kept_leases};
+use crate::stores::simulated::Simulation;
 
 pub(super) const UNIT: Unit = Unit {
     name: "redis",

@@ -4,8 +4,8 @@
 use std::io;
 use std::time::{Duration, Instant};
 
+use crate::harness::tags::{Tag, Tagged as _};
 use crate::is_long;
-use crate::tags::{Tag, Tagged as _};
 use kvdb::prelude::*;
 use kvdb_servers::{Proxy, ZooKeeper, ZooKeeperSetup};
 use libtest_mimic::{Failed, Trial};

@@ -3,8 +3,8 @@
 use kvdb_servers::{ZooKeeper, ZooKeeperSetup};
 use kvdb_testsuite::{Proof, ensure, ensure_eq};
 
-use crate::command::command;
-use crate::foreign::kvdb;
+use crate::harness::command::command;
+use crate::keys::foreign::kvdb;
 
 /// In the layout `native` the znodes of other programs are not keys, and the command names the option that shows them.
 pub(super) fn znodes() -> Proof {

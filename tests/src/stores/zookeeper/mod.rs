@@ -16,10 +16,12 @@ use libtest_mimic::Trial;
 
 use super::{Place, Unit};
 use crate::Tier;
-use crate::engine::{FOR_ITS_KIND, IN_SIMULATED_TIME, ON_EVERY_STORE};
-use crate::network::{Login, Servers, Setup, as_user, depends_on_members, depends_on_rights, without_kept_leases};
-use crate::simulated::Simulation;
-use crate::tags::Tag;
+use crate::harness::tables::{FOR_ITS_KIND, IN_SIMULATED_TIME, ON_EVERY_STORE};
+use crate::harness::tags::Tag;
+use crate::stores::network::{
+    Login, Servers, Setup, as_user, depends_on_members, depends_on_rights, without_kept_leases,
+};
+use crate::stores::simulated::Simulation;
 
 pub(super) const UNIT: Unit = Unit {
     name: "zookeeper",
@@ -139,5 +141,9 @@ fn shared_zookeeper() -> ZooKeeperSetup {
 }
 
 fn own_tests() -> Vec<Trial> {
-    vec![crate::foreign::test(USUAL.label, "command: data of other programs is found by layout=plain", foreign::znodes)]
+    vec![crate::keys::foreign::test(
+        USUAL.label,
+        "command: data of other programs is found by layout=plain",
+        foreign::znodes,
+    )]
 }

@@ -16,7 +16,7 @@ use kvdb_servers::{Etcd, EtcdSetup, ROOT};
 use kvdb_testsuite::{Proof, fail};
 use libtest_mimic::{Failed, Trial};
 
-use crate::run::block_on;
+use crate::harness::run::block_on;
 
 type Run = fn(Fixture) -> std::pin::Pin<Box<dyn Future<Output = Proof> + Send>>;
 

@@ -8,7 +8,7 @@ use kvdb_testsuite::help::expect_kind;
 use kvdb_testsuite::{Proof, ensure, ensure_eq, fail};
 
 use super::{Fixture, blocking};
-use crate::command::command;
+use crate::harness::command::command;
 
 pub(super) async fn added(on: Fixture) -> Proof {
     let root = on.root().await?;

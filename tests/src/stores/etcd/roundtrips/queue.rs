@@ -7,8 +7,8 @@ use libtest_mimic::Trial;
 use tokio::task::JoinSet;
 
 use super::etcd::{Counted, test};
-use crate::queue_costs::{backlog, failing_jobs, fill, metered};
-use crate::tags::{Tag, Tagged as _};
+use crate::harness::tags::{Tag, Tagged as _};
+use crate::recipes::queue_costs::{backlog, failing_jobs, fill, metered};
 
 pub(super) fn tests() -> [Trial; 3] {
     [

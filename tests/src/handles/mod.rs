@@ -1,0 +1,3 @@
+//! Tests opening, configuring and closing a handle.
+
+pub mod facade;
