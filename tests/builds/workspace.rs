@@ -23,14 +23,15 @@ fn only_the_tests_get_test_features_and_cargo_test_builds_no_network_client() {
     assert!(packages.contains("test-util") && !packages.contains("kvdb-net"), "{packages}");
 }
 
-/// `test = false` saves the build of an empty program, and would hide a unit test that is added later.
+/// `test = false` saves the build of an empty program, and would hide a unit test that is added later. The `in_memory`
+/// directories belong to a test program.
 #[test]
 fn no_unit_test_is_switched_off() {
     let script = r#"
         for manifest in ./Cargo.toml ../*/*/Cargo.toml; do
             src=${manifest%/*}/src
             case $(awk '/^\[/ { part = $0 } /^test = false/ { print part }' "$manifest") in
-            '[lib]'*) grep -rlE '#\[(tokio::)?test' "$src" ;;
+            '[lib]'*) grep -rlE --exclude-dir=in_memory '#\[(tokio::)?test' "$src" ;;
             '[[bin]]') grep -lE '#\[(tokio::)?test|^mod ' "$src/main.rs" ;;
             esac
         done"#;

@@ -4,18 +4,9 @@
 
 #[cfg(all(test, feature = "blocking"))]
 mod blocking;
-mod busy_shards;
 mod configuration;
 mod diagnostics;
-#[cfg(all(test, feature = "sim", feature = "no-quorum"))]
-mod lock_outages;
-#[cfg(all(test, feature = "sim"))]
-mod lock_probes;
 mod malformed_uris;
-#[cfg(all(test, feature = "sim", feature = "no-quorum", feature = "blocking"))]
-mod no_quorum;
-#[cfg(all(test, feature = "sim", feature = "no-quorum", feature = "blocking"))]
-mod portworx_locks;
 #[cfg(feature = "sim")]
 mod profiles;
 mod uris;

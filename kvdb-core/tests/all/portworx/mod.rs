@@ -1,9 +1,0 @@
-//! Tests the API that mirrors the Go library portworx/kvdb.
-
-mod admin;
-mod compare;
-mod data;
-mod locks;
-mod snapshots;
-mod tx;
-mod watches;

@@ -1,0 +1,3 @@
+//! Tests the faults of a cluster.
+
+mod cluster_faults;

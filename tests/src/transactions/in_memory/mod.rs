@@ -1,0 +1,4 @@
+//! Tests `run_transaction`.
+
+mod transact;
+mod transact_contention;

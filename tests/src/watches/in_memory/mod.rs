@@ -1,0 +1,3 @@
+//! Tests watches.
+
+mod readers;

@@ -1,0 +1,5 @@
+//! Tests wrappers and decorators.
+
+mod decorator;
+mod names;
+mod no_quorum;
