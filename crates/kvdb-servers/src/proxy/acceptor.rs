@@ -1,6 +1,6 @@
 //! The thread that accepts connections, and closes the listener while the proxy is cut.
 
-use super::{REBIND, Shared, copy};
+use super::{REBIND, Switchboard, copy};
 use crate::ports;
 use crate::wait::{self, lock};
 use std::io;
@@ -22,54 +22,54 @@ pub(super) fn bind_somewhere() -> io::Result<TcpListener> {
     Err(last)
 }
 
-pub(super) fn start(shared: Arc<Shared>, listener: TcpListener) -> io::Result<JoinHandle<()>> {
-    thread::Builder::new().name("proxy".into()).spawn(move || run(&shared, listener))
+pub(super) fn start(board: Arc<Switchboard>, listener: TcpListener) -> io::Result<JoinHandle<()>> {
+    thread::Builder::new().name("proxy".into()).spawn(move || run(&board, listener))
 }
 
 pub(super) fn bind(port: u16) -> io::Result<TcpListener> {
     TcpListener::bind((Ipv4Addr::LOCALHOST, port))
 }
 
-fn run(shared: &Arc<Shared>, first: TcpListener) {
+fn run(board: &Arc<Switchboard>, first: TcpListener) {
     let mut listener = Some(first);
     loop {
         if let Some(listener) = listener.take() {
-            serve(shared, &listener);
+            serve(board, &listener);
             // Closing isn't enough, because a child forked by another thread holds a copy of the socket until it calls
             // exec.
             rustix::net::shutdown(&listener, rustix::net::Shutdown::Both).ok();
         }
-        shared.change(|state| state.listening = false);
-        let state = lock(&shared.state);
-        let waited = shared.changed.wait_while(state, |state| state.refusing && !state.ended);
+        board.change(|routing| routing.listening = false);
+        let routing = lock(&board.routing);
+        let waited = board.changed.wait_while(routing, |routing| routing.refusing && !routing.ended);
         if waited.unwrap_or_else(PoisonError::into_inner).ended {
             return;
         }
         // If this fails, the caller that waits for the port returns an error at its own deadline.
-        listener = wait::until(REBIND, || Ok(bind(shared.port).ok())).ok().flatten();
+        listener = wait::until(REBIND, || Ok(bind(board.port).ok())).ok().flatten();
         let listening = listener.is_some();
-        shared.change(|state| state.listening = listening);
+        board.change(|routing| routing.listening = listening);
     }
 }
 
 /// Accepts until the proxy refuses or ends.
-fn serve(shared: &Arc<Shared>, listener: &TcpListener) {
+fn serve(board: &Arc<Switchboard>, listener: &TcpListener) {
     loop {
         let turned = {
-            let state = lock(&shared.state);
-            state.refusing || state.ended
+            let routing = lock(&board.routing);
+            routing.refusing || routing.ended
         };
         if turned {
             return;
         }
         if let Ok((client, _)) = listener.accept() {
-            forward(shared, client);
+            forward(board, client);
         }
     }
 }
 
 /// If no thread can be started, the client gets a reset.
-fn forward(shared: &Arc<Shared>, client: TcpStream) {
-    let shared = Arc::clone(shared);
-    thread::Builder::new().name("proxy-connection".into()).spawn(move || copy::run(&shared, client)).ok();
+fn forward(board: &Arc<Switchboard>, client: TcpStream) {
+    let board = Arc::clone(board);
+    thread::Builder::new().name("proxy-connection".into()).spawn(move || copy::run(&board, client)).ok();
 }

@@ -3,7 +3,7 @@
 use super::connection::{Connection, refuse};
 use super::requests::Parser;
 use super::rules::Rules;
-use super::{Shared, State};
+use super::{Routing, Switchboard};
 use crate::wait::lock;
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpStream};
@@ -19,59 +19,59 @@ const CONNECT: Duration = Duration::from_secs(2);
 struct Over;
 
 /// Forwards one connection until it ends.
-pub(super) fn run(shared: &Arc<Shared>, client: TcpStream) {
-    let tag = client.peer_addr().ok().and_then(|from| (shared.whose)(from, client.local_addr().ok()?));
-    let Some(connection) = open(shared, client, tag) else { return };
-    let (shared_up, up) = (Arc::clone(shared), Arc::clone(&connection));
+pub(super) fn run(board: &Arc<Switchboard>, client: TcpStream) {
+    let tag = client.peer_addr().ok().and_then(|from| (board.whose)(from, client.local_addr().ok()?));
+    let Some(connection) = open(board, client, tag) else { return };
+    let (board_up, up) = (Arc::clone(board), Arc::clone(&connection));
     let upward = thread::Builder::new().name("proxy-up".into()).spawn(move || {
         let mut parser = Parser::default();
-        copy(&shared_up, &up, &up.client, &up.server, |bytes| {
+        copy(&board_up, &up, &up.client, &up.server, |bytes| {
             // Counted before it is sent, so the count is right when the reply arrives.
-            parser.feed(bytes, |method, path| shared_up.requests.add(method, path));
-            send_up(&shared_up, &up, bytes)
+            parser.feed(bytes, |method, path| board_up.requests.add(method, path));
+            send_up(&board_up, &up, bytes)
         });
     });
     match upward {
         Ok(upward) => {
-            copy(shared, &connection, &connection.server, &connection.client, |bytes| {
-                send_down(shared, &connection, bytes)
+            copy(board, &connection, &connection.server, &connection.client, |bytes| {
+                send_down(board, &connection, bytes)
             });
             upward.join().ok();
         }
         Err(_) => connection.kill(),
     }
-    shared.change(|state| {
-        state.connections.remove(&connection.id);
+    board.change(|routing| {
+        routing.connections.remove(&connection.id);
     });
 }
 
 /// Connects to the server and registers the connection, unless the proxy is rejecting it.
-fn open(shared: &Shared, client: TcpStream, tag: Option<usize>) -> Option<Arc<Connection>> {
-    let is_denied = |state: &State| tag.map_or(!state.denied.is_empty(), |tag| state.denied.contains(&tag));
-    let unwanted = |state: &State| state.refusing || state.ended || is_denied(state);
-    if unwanted(&lock(&shared.state)) {
+fn open(board: &Switchboard, client: TcpStream, tag: Option<usize>) -> Option<Arc<Connection>> {
+    let is_denied = |routing: &Routing| tag.map_or(!routing.denied.is_empty(), |tag| routing.denied.contains(&tag));
+    let unwanted = |routing: &Routing| routing.refusing || routing.ended || is_denied(routing);
+    if unwanted(&lock(&board.routing)) {
         refuse(client);
         return None;
     }
-    let target = *super::lock(&shared.target);
+    let target = *super::lock(&board.target);
     let Ok(server) = TcpStream::connect_timeout(&target, CONNECT) else {
         refuse(client);
         return None;
     };
-    let id = shared.count.connections.fetch_add(1, Ordering::SeqCst);
+    let id = board.count.connections.fetch_add(1, Ordering::SeqCst);
     let connection = Arc::new(Connection::new(id, tag, client, server).ok()?);
-    let mut state = lock(&shared.state);
-    if unwanted(&state) {
+    let mut routing = lock(&board.routing);
+    if unwanted(&routing) {
         connection.kill();
         return None;
     }
-    state.connections.insert(id, Arc::clone(&connection));
+    routing.connections.insert(id, Arc::clone(&connection));
     Some(connection)
 }
 
 /// Reads from one end until it closes and gives the pieces to `send`, then closes the other end in an orderly way.
 fn copy(
-    shared: &Shared,
+    board: &Switchboard,
     connection: &Connection,
     mut from: &TcpStream,
     to: &TcpStream,
@@ -85,11 +85,11 @@ fn copy(
             Ok(read) => buffer.get(..read),
         };
         let Some(bytes) = read.filter(|_| !connection.is_dead()) else {
-            shared.reset(connection);
+            board.reset(connection);
             return;
         };
-        if hold(shared, connection).is_err() {
-            shared.reset(connection);
+        if hold(board, connection).is_err() {
+            board.reset(connection);
             return;
         }
         if bytes.is_empty() {
@@ -97,59 +97,59 @@ fn copy(
             return;
         }
         if send(bytes).is_err() {
-            shared.reset(connection);
+            board.reset(connection);
             return;
         }
     }
 }
 
 /// Waits as long as the connection is stalled, then for the delay.
-fn hold(shared: &Shared, connection: &Connection) -> Result<(), Over> {
-    let state = lock(&shared.state);
-    let waited = shared.changed.wait_while(state, |state| state.rules.stalled && !connection.is_dead());
+fn hold(board: &Switchboard, connection: &Connection) -> Result<(), Over> {
+    let routing = lock(&board.routing);
+    let waited = board.changed.wait_while(routing, |routing| routing.rules.stalled && !connection.is_dead());
     let delay = waited.unwrap_or_else(PoisonError::into_inner).rules.delay;
-    pass(shared, connection, delay)
+    pass(board, connection, delay)
 }
 
 /// Waits for this time, or until the connection is over.
-fn pass(shared: &Shared, connection: &Connection, time: Duration) -> Result<(), Over> {
+fn pass(board: &Switchboard, connection: &Connection, time: Duration) -> Result<(), Over> {
     if !time.is_zero() {
-        let state = lock(&shared.state);
-        drop(shared.changed.wait_timeout_while(state, time, |_| !connection.is_dead()));
+        let routing = lock(&board.routing);
+        drop(board.changed.wait_timeout_while(routing, time, |_| !connection.is_dead()));
     }
     if connection.is_dead() { Err(Over) } else { Ok(()) }
 }
 
-fn rules(shared: &Shared) -> Rules {
-    lock(&shared.state).rules
+fn rules(board: &Switchboard) -> Rules {
+    lock(&board.routing).rules
 }
 
-fn send_up(shared: &Shared, connection: &Connection, bytes: &[u8]) -> Result<(), Over> {
-    slowly(shared, connection, bytes, |piece| {
+fn send_up(board: &Switchboard, connection: &Connection, bytes: &[u8]) -> Result<(), Over> {
+    slowly(board, connection, bytes, |piece| {
         // The request is counted before it is sent, so the count is right when the reply arrives.
-        shared.count.up.fetch_add(piece.len() as u64, Ordering::SeqCst);
+        board.count.up.fetch_add(piece.len() as u64, Ordering::SeqCst);
         write(connection, &connection.server, piece)
     })
 }
 
-fn send_down(shared: &Arc<Shared>, connection: &Arc<Connection>, bytes: &[u8]) -> Result<(), Over> {
-    let rules = rules(shared);
+fn send_down(board: &Arc<Switchboard>, connection: &Arc<Connection>, bytes: &[u8]) -> Result<(), Over> {
+    let rules = rules(board);
     if connection.is_half_closed() || rules.swallow.is_some() || connection.has_swallowed() {
         // Mark the connection before updating the count. If a test sees the count and heals the proxy, this connection
         // must be reset too.
         let is_first = connection.swallow();
-        shared.count.swallowed.fetch_add(bytes.len() as u64, Ordering::SeqCst);
+        board.count.swallowed.fetch_add(bytes.len() as u64, Ordering::SeqCst);
         if let (true, Some(after)) = (is_first, rules.swallow) {
-            reset_later(shared, connection, after);
+            reset_later(board, connection, after);
         }
         return Ok(());
     }
-    slowly(shared, connection, bytes, |piece| {
+    slowly(board, connection, bytes, |piece| {
         let replied = connection.replied.load(Ordering::SeqCst);
         let room = rules.reset_after.map(|end| usize::try_from(end.saturating_sub(replied)).unwrap_or(usize::MAX));
         let room = room.unwrap_or(usize::MAX);
         let piece = piece.get(..room).unwrap_or(piece);
-        shared.count.down.fetch_add(piece.len() as u64, Ordering::SeqCst);
+        board.count.down.fetch_add(piece.len() as u64, Ordering::SeqCst);
         write(connection, &connection.client, piece)?;
         connection.replied.fetch_add(piece.len() as u64, Ordering::SeqCst);
         if piece.len() == room { Err(Over) } else { Ok(()) }
@@ -158,16 +158,16 @@ fn send_down(shared: &Arc<Shared>, connection: &Arc<Connection>, bytes: &[u8]) -
 
 /// Sends `bytes`, in chunks if there is a rate limit. The limit is read again before each chunk.
 fn slowly(
-    shared: &Shared,
+    board: &Switchboard,
     connection: &Connection,
     mut bytes: &[u8],
     mut send: impl FnMut(&[u8]) -> Result<(), Over>,
 ) -> Result<(), Over> {
     while !bytes.is_empty() {
-        let (most, time) = rules(shared).piece();
+        let (most, time) = rules(board).piece();
         let (piece, rest) = bytes.split_at(most.min(bytes.len()));
         send(piece)?;
-        pass(shared, connection, time)?;
+        pass(board, connection, time)?;
         bytes = rest;
     }
     Ok(())
@@ -187,13 +187,13 @@ fn write(connection: &Connection, mut to: &TcpStream, mut bytes: &[u8]) -> Resul
     Ok(())
 }
 
-fn reset_later(shared: &Arc<Shared>, connection: &Arc<Connection>, after: Duration) {
-    let (shared_late, late) = (Arc::clone(shared), Arc::clone(connection));
+fn reset_later(board: &Arc<Switchboard>, connection: &Arc<Connection>, after: Duration) {
+    let (board_late, late) = (Arc::clone(board), Arc::clone(connection));
     let timer = thread::Builder::new().name("proxy-timer".into()).spawn(move || {
-        pass(&shared_late, &late, after).ok();
-        shared_late.reset(&late);
+        pass(&board_late, &late, after).ok();
+        board_late.reset(&late);
     });
     if timer.is_err() {
-        shared.reset(connection);
+        board.reset(connection);
     }
 }

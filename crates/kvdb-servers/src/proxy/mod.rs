@@ -30,23 +30,23 @@ type Whose = Box<dyn Fn(SocketAddr, SocketAddr) -> Option<usize> + Send + Sync>;
 /// [`heal`](Self::heal). Dropping the proxy resets every connection.
 #[derive(Debug)]
 pub struct Proxy {
-    shared: Arc<Shared>,
+    board: Arc<Switchboard>,
     acceptor: Option<JoinHandle<()>>,
 }
 
-/// What the threads share. `state` is the only lock that is held while another is taken.
-pub(super) struct Shared {
+/// What the threads share. `routing` is the only lock that is held while another is taken.
+pub(super) struct Switchboard {
     port: u16,
     target: Mutex<SocketAddr>,
     whose: Whose,
-    state: Mutex<State>,
+    routing: Mutex<Routing>,
     changed: Condvar,
     count: Count,
     requests: Requests,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct Routing {
     rules: Rules,
     refusing: bool,
     listening: bool,
@@ -83,28 +83,28 @@ impl Proxy {
     }
 
     fn start_with(listener: TcpListener, target: u16, whose: Whose) -> io::Result<Self> {
-        let shared = Arc::new(Shared {
+        let board = Arc::new(Switchboard {
             port: listener.local_addr()?.port(),
             target: Mutex::new(SocketAddr::from((Ipv4Addr::LOCALHOST, target))),
             whose,
-            state: Mutex::new(State { listening: true, ..State::default() }),
+            routing: Mutex::new(Routing { listening: true, ..Routing::default() }),
             changed: Condvar::new(),
             count: Count::default(),
             requests: Requests::default(),
         });
-        let acceptor = acceptor::start(Arc::clone(&shared), listener)?;
-        Ok(Self { shared, acceptor: Some(acceptor) })
+        let acceptor = acceptor::start(Arc::clone(&board), listener)?;
+        Ok(Self { board, acceptor: Some(acceptor) })
     }
 
     /// The port it listens on.
     #[must_use]
     pub fn port(&self) -> u16 {
-        self.shared.port
+        self.board.port
     }
 
     /// Forwards new connections to another port of 127.0.0.1, and resets the open ones.
     pub fn redirect(&self, target: u16) {
-        lock(&self.shared.target).set_port(target);
+        lock(&self.board.target).set_port(target);
         self.reset();
     }
 
@@ -113,51 +113,51 @@ impl Proxy {
     /// # Errors
     /// If the listener is not closed within 10 s.
     pub fn cut(&self) -> io::Result<()> {
-        self.shared.change(|state| state.refusing = true);
+        self.board.change(|routing| routing.refusing = true);
         self.reset();
-        self.shared.wake_acceptor();
-        self.shared.until_listening(false)
+        self.board.wake_acceptor();
+        self.board.until_listening(false)
     }
 
     /// Accepts new connections and keeps existing ones open, but forwards nothing, not even a close.
     pub fn stall(&self) {
-        self.shared.change(|state| state.rules.stalled = true);
+        self.board.change(|routing| routing.rules.stalled = true);
     }
 
     /// Delays each chunk (at most 16 KiB) by `by`. Chunks are forwarded sequentially, so the delays add up.
     pub fn delay(&self, by: Duration) {
-        self.shared.change(|state| state.rules.delay = by);
+        self.board.change(|routing| routing.rules.delay = by);
     }
 
     /// Limits each direction of each connection to `bytes_per_second`, with a minimum of 1.
     pub fn limit(&self, bytes_per_second: u64) {
-        self.shared.change(|state| state.rules.rate = Some(bytes_per_second.max(1)));
+        self.board.change(|routing| routing.rules.rate = Some(bytes_per_second.max(1)));
     }
 
     /// Resets a connection once it has carried `bytes` bytes of replies, counted from its beginning; none beyond them
     /// are forwarded.
     pub fn reset_after(&self, bytes: u64) {
-        self.shared.change(|state| state.rules.reset_after = Some(bytes));
+        self.board.change(|routing| routing.rules.reset_after = Some(bytes));
     }
 
     /// Forwards requests but drops replies. A connection is reset `hold` after its first dropped byte, so `hold` should
     /// be longer than the server needs to apply a request.
     pub fn drop_replies(&self, hold: Duration) {
-        self.shared.change(|state| state.rules.swallow = Some(hold));
+        self.board.change(|routing| routing.rules.swallow = Some(hold));
     }
 
     /// Half-closes the open connections, so clients see the server close its side. Their requests are still forwarded,
     /// but replies are dropped. [`heal`](Self::heal) doesn't reopen these connections.
     pub fn half_close(&self) {
-        for connection in self.shared.connections() {
+        for connection in self.board.connections() {
             connection.half_close();
         }
     }
 
     /// Resets all open connections.
     pub fn reset(&self) {
-        for connection in self.shared.connections() {
-            self.shared.reset(&connection);
+        for connection in self.board.connections() {
+            self.board.reset(&connection);
         }
     }
 
@@ -166,28 +166,28 @@ impl Proxy {
     /// # Errors
     /// If the port cannot be listened on again within 10 s.
     pub fn heal(&self) -> io::Result<()> {
-        self.shared.change(|state| {
-            state.rules = Rules::default();
-            state.refusing = false;
-            state.denied.clear();
+        self.board.change(|routing| {
+            routing.rules = Rules::default();
+            routing.refusing = false;
+            routing.denied.clear();
         });
-        for connection in self.shared.connections() {
+        for connection in self.board.connections() {
             if connection.has_swallowed() {
-                self.shared.reset(&connection);
+                self.board.reset(&connection);
             }
         }
-        self.shared.until_listening(true)
+        self.board.until_listening(true)
     }
 
     /// Resets current and future connections with this tag. Untagged connections are reset too, because they may come
     /// from the same member, and a single open link would defeat a partition.
     pub(crate) fn deny(&self, tag: usize) {
-        self.shared.change(|state| {
-            state.denied.insert(tag);
+        self.board.change(|routing| {
+            routing.denied.insert(tag);
         });
-        for connection in self.shared.connections() {
+        for connection in self.board.connections() {
             if connection.tag.is_none_or(|own| own == tag) {
-                self.shared.reset(&connection);
+                self.board.reset(&connection);
             }
         }
     }
@@ -195,65 +195,65 @@ impl Proxy {
     /// How many connections were forwarded so far.
     #[must_use]
     pub fn connections(&self) -> u64 {
-        self.shared.count.connections.load(Ordering::SeqCst)
+        self.board.count.connections.load(Ordering::SeqCst)
     }
 
     /// Returns the number of open connections.
     #[must_use]
     pub fn open(&self) -> usize {
-        lock(&self.shared.state).connections.len()
+        lock(&self.board.routing).connections.len()
     }
 
     /// How many bytes of requests were forwarded.
     #[must_use]
     pub fn bytes_up(&self) -> u64 {
-        self.shared.count.up.load(Ordering::SeqCst)
+        self.board.count.up.load(Ordering::SeqCst)
     }
 
     /// How many bytes of replies were forwarded.
     #[must_use]
     pub fn bytes_down(&self) -> u64 {
-        self.shared.count.down.load(Ordering::SeqCst)
+        self.board.count.down.load(Ordering::SeqCst)
     }
 
     /// How many bytes of replies were swallowed.
     #[must_use]
     pub fn bytes_swallowed(&self) -> u64 {
-        self.shared.count.swallowed.load(Ordering::SeqCst)
+        self.board.count.swallowed.load(Ordering::SeqCst)
     }
 
     /// Returns how many HTTP/1.1 requests were forwarded with this method and path prefix. Query strings are ignored.
     #[must_use]
     pub fn requests(&self, method: &str, path_prefix: &str) -> u64 {
-        self.shared.requests.count(method, path_prefix)
+        self.board.requests.count(method, path_prefix)
     }
 }
 
 impl Drop for Proxy {
     fn drop(&mut self) {
-        self.shared.change(|state| state.ended = true);
+        self.board.change(|routing| routing.ended = true);
         self.reset();
-        self.shared.wake_acceptor();
+        self.board.wake_acceptor();
         if let Some(acceptor) = self.acceptor.take() {
             acceptor.join().ok();
         }
     }
 }
 
-impl Shared {
-    fn change(&self, how: impl FnOnce(&mut State)) {
-        how(&mut lock(&self.state));
+impl Switchboard {
+    fn change(&self, how: impl FnOnce(&mut Routing)) {
+        how(&mut lock(&self.routing));
         self.changed.notify_all();
     }
 
     fn connections(&self) -> Vec<Arc<Connection>> {
-        lock(&self.state).connections.values().cloned().collect()
+        lock(&self.routing).connections.values().cloned().collect()
     }
 
     fn reset(&self, connection: &Connection) {
         connection.kill();
-        self.change(|state| {
-            state.connections.remove(&connection.id);
+        self.change(|routing| {
+            routing.connections.remove(&connection.id);
         });
     }
 
@@ -263,10 +263,10 @@ impl Shared {
     }
 
     fn until_listening(&self, wanted: bool) -> io::Result<()> {
-        let state = lock(&self.state);
-        let waited = self.changed.wait_timeout_while(state, REBIND, |state| state.listening != wanted);
-        let (state, timeout) = waited.unwrap_or_else(PoisonError::into_inner);
-        drop(state);
+        let routing = lock(&self.routing);
+        let waited = self.changed.wait_timeout_while(routing, REBIND, |routing| routing.listening != wanted);
+        let (routing, timeout) = waited.unwrap_or_else(PoisonError::into_inner);
+        drop(routing);
         match timeout.timed_out() {
             false => Ok(()),
             true => Err(wait::timed_out(format!("the proxy's port {} did not open or close in time", self.port))),
@@ -274,9 +274,9 @@ impl Shared {
     }
 }
 
-impl std::fmt::Debug for Shared {
+impl std::fmt::Debug for Switchboard {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Shared").field("port", &self.port).field("target", &self.target).finish_non_exhaustive()
+        f.debug_struct("Switchboard").field("port", &self.port).field("target", &self.target).finish_non_exhaustive()
     }
 }
 
