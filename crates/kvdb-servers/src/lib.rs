@@ -38,7 +38,7 @@ pub use etcd::{Etcd, EtcdSetup, EtcdSpare, ROOT};
 pub use member::Member;
 pub use postgres::{PgBouncer, Postgres, PostgresSetup};
 pub use process::Process;
-pub use proxy::Proxy;
+pub use proxy::{Hook, Proxy, Verdict};
 pub use redis::{Redis, RedisSetup};
 pub use tls::Tls;
 pub use zookeeper::{ZooKeeper, ZooKeeperSetup};

@@ -30,7 +30,7 @@ impl Common {
     /// clients should use.
     pub(crate) fn client_port(&self, port: u16) -> io::Result<(Option<Proxy>, u16)> {
         let proxy = match self.port {
-            Some(listen) => Some(Proxy::start_at(listen, port)?),
+            Some(listen) => Some(Proxy::start_at(([127, 0, 0, 1], listen).into(), port)?),
             None => self.client_proxy.then(|| Proxy::start(port)).transpose()?,
         };
         let shown = proxy.as_ref().map_or(port, Proxy::port);

@@ -5,14 +5,12 @@
 #![allow(missing_docs, reason = "the name of a test states its behaviour")]
 #![allow(clippy::print_stdout, reason = "the tests print their measured times")]
 
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use kvdb_core::registry::BackendFactory;
 use kvdb_core::{Event, Handle, KvdbExt, Options, Outage, Watch};
 use kvdb_servers::{Cluster, Proxy};
-use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 
 /// Defines the module `silence` with every test of this file on a [`Store`]. `$mark` is the reason of their `#[ignore]`.
@@ -53,61 +51,36 @@ pub struct Store {
 /// How long a test waits for something that must happen.
 const LIMIT: Duration = Duration::from_secs(45);
 
-/// A server behind one port. Each new connection goes through the newest proxy, so a fault can spare later connections.
+/// A server behind a proxy.
 struct Network {
     store: Store,
-    port: u16,
     target: u16,
-    proxies: Arc<Mutex<Vec<Proxy>>>,
+    proxy: Proxy,
     _server: Cluster,
 }
 
 impl Network {
-    async fn start(store: Store) -> Self {
+    fn start(store: Store) -> Self {
         let server = (store.start)();
         let target = server.member(0).unwrap().port();
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let proxies = Arc::new(Mutex::new(vec![Proxy::start(target).unwrap()]));
-        let (port, known) = (listener.local_addr().unwrap().port(), Arc::clone(&proxies));
-        tokio::spawn(async move {
-            while let Ok((mut client, _)) = listener.accept().await {
-                let port = known.lock().unwrap().last().unwrap().port();
-                tokio::spawn(async move {
-                    let mut proxy = TcpStream::connect(("127.0.0.1", port)).await?;
-                    client.set_nodelay(true).and(proxy.set_nodelay(true))?;
-                    tokio::io::copy_bidirectional(&mut client, &mut proxy).await
-                });
-            }
-        });
-        Self { store, port, target, proxies, _server: server }
+        Self { store, target, proxy: Proxy::start(target).unwrap(), _server: server }
     }
 
-    /// Opens a handle through the proxies, and leaves it as many unused connections as a burst of calls does.
+    /// Opens a handle through the proxy, and leaves it as many unused connections as a burst of calls does.
     async fn open(&self, options: &Options) -> Handle {
-        let kv = connect(self.store, self.port, options).await;
+        let kv = connect(self.store, self.proxy.port(), options).await;
         kv.put("k", "old").await.unwrap();
         join_all((0..12).map(async |_| kv.get("k").await.unwrap())).await;
         kv
     }
 
-    /// Swallows the packets of open and new connections.
-    fn cut_off(&self) {
-        self.proxies.lock().unwrap().last().unwrap().stall();
-    }
-
-    /// Lets new connections work.
-    fn reopen(&self) {
-        self.proxies.lock().unwrap().push(Proxy::start(self.target).unwrap());
-    }
-
     /// Swallows the packets of open connections, and returns when that began.
     fn lose_connections(&self) -> Instant {
-        self.cut_off();
-        self.reopen();
+        self.proxy.lose_connections();
         Instant::now()
     }
 
-    /// Changes the key past the proxies, and waits until `watch` delivers the change.
+    /// Changes the key past the proxy, and waits until `watch` delivers the change.
     async fn deliver(&self, watch: &mut Watch) {
         connect(self.store, self.target, &Options::new()).await.put("k", "new").await.unwrap();
         let delivered =
@@ -140,7 +113,7 @@ fn patient(store: Store) -> Options {
 
 pub async fn a_read_on_a_dead_connection_is_sent_again(store: Store) {
     for (name, options) in [("default", Options::new()), ("patient", patient(store))] {
-        let network = Network::start(store).await;
+        let network = Network::start(store);
         let kv = network.open(&options).await;
         let lost = network.lose_connections();
         timeout(LIMIT, async { while kv.get("k").await.is_err() {} }).await.expect("a get works");
@@ -151,7 +124,7 @@ pub async fn a_read_on_a_dead_connection_is_sent_again(store: Store) {
 
 pub async fn a_write_on_a_dead_connection_ends_before_its_timeout(store: Store) {
     for (name, options) in [("default", Options::new()), ("patient", patient(store))] {
-        let network = Network::start(store).await;
+        let network = Network::start(store);
         let kv = network.open(&options).await;
         let lost = network.lose_connections();
         put_at_last(&kv).await;
@@ -161,8 +134,8 @@ pub async fn a_write_on_a_dead_connection_ends_before_its_timeout(store: Store) 
 
 pub async fn calls_leave_the_only_connection_of_a_handle(store: Store) {
     join_all(["get", "put"].map(async |call| {
-        let network = Network::start(store).await;
-        let kv = connect(store, network.port, &Options::new()).await;
+        let network = Network::start(store);
+        let kv = connect(store, network.proxy.port(), &Options::new()).await;
         kv.put("k", "old").await.unwrap();
         let lost = network.lose_connections();
         if call == "get" {
@@ -176,7 +149,7 @@ pub async fn calls_leave_the_only_connection_of_a_handle(store: Store) {
 
 pub async fn a_watch_leaves_a_dead_connection(store: Store) {
     join_all([100, 2500, 5500].map(Duration::from_millis).map(async |age| {
-        let network = Network::start(store).await;
+        let network = Network::start(store);
         let mut watch = network.open(&Options::new()).await.watch_key("k").await.unwrap();
         idle(&mut watch, age).await;
         let lost = network.lose_connections();
@@ -188,7 +161,7 @@ pub async fn a_watch_leaves_a_dead_connection(store: Store) {
 
 pub async fn a_lock_with_the_default_ttl_is_kept(store: Store) {
     join_all([100, 5000].map(Duration::from_millis).map(async |age| {
-        let network = Network::start(store).await;
+        let network = Network::start(store);
         let kv = network.open(&Options::new()).await;
         let lock = kv.lock("job").await.unwrap();
         sleep(age).await;
@@ -204,7 +177,7 @@ pub async fn a_lock_with_the_default_ttl_is_kept(store: Store) {
 }
 
 pub async fn a_handle_that_only_watches_reports_an_outage(store: Store) {
-    let network = Network::start(store).await;
+    let network = Network::start(store);
     let (sender, mut is_out) = tokio::sync::watch::channel(false);
     let options = Options::new().on_outage(move |outage| {
         sender.send_replace(matches!(outage, Outage::Began { .. }));
@@ -212,7 +185,7 @@ pub async fn a_handle_that_only_watches_reports_an_outage(store: Store) {
     let kv = network.open(&options).await;
     let mut watch = kv.watch_key("k").await.unwrap();
     idle(&mut watch, Duration::from_millis(2500)).await;
-    network.cut_off();
+    network.proxy.stall();
     let cut = Instant::now();
     tokio::select! {
         began = is_out.wait_for(|is_out| *is_out) => drop(began.unwrap()),
@@ -220,8 +193,7 @@ pub async fn a_handle_that_only_watches_reports_an_outage(store: Store) {
     }
     println!("on_outage: {:.1?}", cut.elapsed());
     idle(&mut watch, Duration::from_secs(5)).await;
-    network.reopen();
-    let healed = Instant::now();
+    let healed = network.lose_connections();
     network.deliver(&mut watch).await;
     println!("a watch after the outage: {:.1?}", healed.elapsed());
     timeout(LIMIT, is_out.wait_for(|is_out| !is_out)).await.expect("the end is reported").unwrap();

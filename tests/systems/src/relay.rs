@@ -1,4 +1,4 @@
-//! A TCP relay whose connections a test can break.
+//! A TCP relay whose connections a test can break. `kvdb_servers::Proxy` would not build for Windows.
 
 use std::io;
 use std::net::SocketAddr;

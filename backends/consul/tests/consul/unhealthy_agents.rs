@@ -4,8 +4,6 @@ use std::net::SocketAddr;
 
 use futures_util::future::{join, join_all};
 use kvdb_core::{Event, Handle, KvdbExt};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::*;
@@ -14,25 +12,18 @@ use super::*;
 struct OneName {
     port: u16,
     addresses: Vec<SocketAddr>,
-    listeners: Vec<JoinHandle<()>>,
+    proxies: Vec<Proxy>,
 }
 
 impl OneName {
     /// Forwards each address to one of these ports.
-    async fn start(targets: &[u16]) -> Self {
-        let mut name = Self { port: 0, addresses: Vec::new(), listeners: Vec::new() };
-        for (host, target) in (1..).zip(targets.iter().copied()) {
-            let listener = TcpListener::bind(SocketAddr::from(([127, 0, 0, host], name.port))).await.unwrap();
-            name.port = listener.local_addr().unwrap().port();
-            name.addresses.push(listener.local_addr().unwrap());
-            name.listeners.push(tokio::spawn(async move {
-                while let Ok((mut client, _)) = listener.accept().await {
-                    tokio::spawn(async move {
-                        let mut agent = TcpStream::connect(("127.0.0.1", target)).await?;
-                        tokio::io::copy_bidirectional(&mut client, &mut agent).await
-                    });
-                }
-            }));
+    fn start(targets: &[u16]) -> Self {
+        let port = kvdb_servers::ports::free(1).unwrap()[0];
+        let mut name = Self { port, addresses: Vec::new(), proxies: Vec::new() };
+        for (host, &target) in (1..).zip(targets) {
+            let address = SocketAddr::from(([127, 0, 0, host], port));
+            name.addresses.push(address);
+            name.proxies.push(Proxy::start_at(address, target).unwrap());
         }
         name.resolve_to(..);
         name
@@ -51,9 +42,8 @@ impl OneName {
     }
 
     /// Makes an address refuse connections.
-    async fn close(&mut self, at: usize) {
-        self.listeners[at].abort();
-        (&mut self.listeners[at]).await.unwrap_err();
+    fn close(&self, at: usize) {
+        self.proxies[at].cut().unwrap();
     }
 }
 
@@ -61,8 +51,8 @@ impl OneName {
 #[ignore = "needs: consul; run: soak-timing"]
 async fn one_name_uses_one_address_and_leaves_it_if_it_is_dead_or_silent() {
     let proxies = [proxy().0, proxy().0, proxy().0];
-    let mut name = OneName::start(&proxies.each_ref().map(Proxy::port)).await;
-    name.close(0).await;
+    let name = OneName::start(&proxies.each_ref().map(Proxy::port));
+    name.close(0);
     let began = Instant::now();
     let (store, key) = (name.open().await, Key::from(prefix() + "k"));
     assert!(store.limits().ttl_known);
@@ -81,7 +71,7 @@ async fn one_name_uses_one_address_and_leaves_it_if_it_is_dead_or_silent() {
 #[ignore = "needs: consul; run: gate"]
 async fn an_address_that_a_name_gets_later_is_used() {
     let proxies = [proxy().0, proxy().0];
-    let name = OneName::start(&proxies.each_ref().map(Proxy::port)).await;
+    let name = OneName::start(&proxies.each_ref().map(Proxy::port));
     name.resolve_to(..1);
     let (store, key) = (name.open().await, Key::from(prefix() + "k"));
     let mut feed = watch(&store, KeyRange::single(key.clone()), None).await;
@@ -104,7 +94,7 @@ async fn a_slow_read_succeeds_with_one_name_and_with_several() {
         });
     }
     let endpoints = gateways.each_ref().map(|gateway| gateway.endpoints().remove(0));
-    let name = OneName::start(&endpoints.each_ref().map(|it| it.parse::<SocketAddr>().unwrap().port())).await;
+    let name = OneName::start(&endpoints.each_ref().map(|it| it.parse::<SocketAddr>().unwrap().port()));
     let stores = [name.open().await, open_at(&endpoints, &ConsulConfig::default()).await];
     let key = Key::from(prefix() + "k");
     let found = timeout(SOON, join_all(stores.iter().map(|store| get(store, &key)))).await;
@@ -165,7 +155,7 @@ async fn a_write_goes_to_one_agent_also_if_the_check_of_its_namespace_is_late() 
         });
         gateway
     });
-    let endpoints = gateways.map(|gateway| gateway.endpoints().remove(0));
+    let endpoints = gateways.each_ref().map(|gateway| gateway.endpoints().remove(0));
     let options = kvdb_core::Options::new().set("namespace", "team");
     let store = kvdb_consul::FACTORY.open(&endpoints, &options).await.unwrap();
     let batch = Batch { guards: vec![], ops: vec![put(&"k".into(), "1")] };
@@ -199,7 +189,7 @@ mod deployments {
         let leader = own.leader().unwrap();
         let members = [1, 2, 0].map(|at| own.member((leader + at) % 3).unwrap());
         let ports = members.each_ref().map(|member| member.port());
-        let mut name = OneName::start(&ports).await;
+        let name = OneName::start(&ports);
         let connect = async |hosts: &str, domain: &str| -> Handle {
             kvdb::connect(&format!("consul://{hosts}/{domain}")).await.unwrap()
         };
@@ -221,7 +211,7 @@ mod deployments {
             }
             Fault::Frozen => members[0].pause().unwrap(),
             Fault::Dead => {
-                name.close(0).await;
+                name.close(0);
                 members[0].kill().unwrap();
             }
         }

@@ -7,33 +7,26 @@ use std::time::Duration;
 
 use kvdb_core::{Backend, Change, Key, KeyRange, Revision, WatchSpec};
 use kvdb_etcd::{EtcdBackend, EtcdConfig};
-use kvdb_servers::{Etcd, EtcdSetup};
+use kvdb_servers::{Etcd, EtcdSetup, Hook, Proxy, Verdict};
 use kvdb_test_helpers::checks::batch;
-use tokio::io::{AsyncReadExt, AsyncWriteExt, copy};
-use tokio::net::{TcpListener, TcpStream};
 
 /// The end of the request that creates the watch, in protobuf: `start_revision = 3`, `prev_kv = true`, `fragment = true`.
 const REQUEST: [u8; 6] = [0x18, 3, 0x30, 1, 0x40, 1];
 const PREV_KV: usize = 3;
 
-/// Passes a connection on, but sets `prev_kv` to false.
-async fn relay(mut client: TcpStream, member: String, is_changed: Arc<AtomicBool>) -> std::io::Result<()> {
-    let mut member = TcpStream::connect(member).await?;
-    let (mut from_client, mut to_client) = client.split();
-    let (mut from_member, mut to_member) = member.split();
-    let requests = async {
-        let mut bytes = Vec::with_capacity(1 << 16);
-        while from_client.read_buf(&mut bytes).await? > 0 {
-            if let Some(start) = bytes.windows(REQUEST.len()).position(|part| part == REQUEST) {
-                bytes[start + PREV_KV] = 0;
-                is_changed.store(true, Ordering::SeqCst);
-            }
-            to_member.write_all(&bytes).await?;
-            bytes.clear();
+/// Sets `prev_kv` to false.
+struct WithoutPrevKv {
+    is_changed: Arc<AtomicBool>,
+}
+
+impl Hook for WithoutPrevKv {
+    fn request(&self, mut bytes: Vec<u8>) -> Verdict {
+        if let Some(start) = bytes.windows(REQUEST.len()).position(|part| part == REQUEST) {
+            bytes[start + PREV_KV] = 0;
+            self.is_changed.store(true, Ordering::SeqCst);
         }
-        to_member.shutdown().await
-    };
-    tokio::try_join!(requests, copy(&mut from_member, &mut to_client)).map(drop)
+        Verdict::Forward(bytes)
+    }
 }
 
 #[tokio::test]
@@ -47,23 +40,18 @@ async fn previous_entries_that_etcd_leaves_out_are_read_unless_they_are_compacte
     client.delete("k", None).await.unwrap();
     client.compact(3, None).await.unwrap();
 
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let endpoint = format!("http://{}", listener.local_addr().unwrap());
-    let member = etcd.endpoints()[0].replace("http://", "");
     let is_changed = Arc::new(AtomicBool::new(false));
     let flag = Arc::clone(&is_changed);
-    tokio::spawn(async move {
-        while let Ok((client, _)) = listener.accept().await {
-            tokio::spawn(relay(client, member.clone(), Arc::clone(&flag)));
-        }
-    });
+    let new_hook = move || WithoutPrevKv { is_changed: Arc::clone(&flag) };
+    let proxy = Proxy::with_hook(etcd.member(0).unwrap().port(), new_hook).unwrap();
+    let endpoint = format!("http://{}", proxy.endpoint());
 
     let mut config = EtcdConfig::default();
     config.dial_timeout = Duration::from_secs(60);
     let store = EtcdBackend::connect(&[endpoint], &config).await.unwrap();
     let spec = WatchSpec::new(KeyRange::single(Key::from("k")), Some(Revision::new(2)), true);
     let mut feed = store.watch(&spec).await.unwrap();
-    assert!(is_changed.load(Ordering::SeqCst), "the relay did not find the request");
+    assert!(is_changed.load(Ordering::SeqCst), "the hook did not find the request");
     let mut values = Vec::new();
     while values.len() < 3 {
         for change in batch(&mut feed).await.1 {

@@ -42,13 +42,14 @@ async fn a_slow_write_succeeds() {
     for way in WAYS {
         for is_pooler in [false, true] {
             let config = hide(&server, way);
-            let network = Relay::start(server.member(0).unwrap().port(), is_pooler).await;
-            let store = PostgresBackend::open(std::slice::from_ref(&network.endpoint), &config).await.unwrap();
+            let network = Relay::start(server.member(0).unwrap().port(), is_pooler);
+            let store = PostgresBackend::open(&[network.proxy.endpoint()], &config).await.unwrap();
             write(&store, "a", "1").await;
             sql_in_own_database(&server, &config, SLOW);
             slow_writes.push(async move {
                 let written = commit(&store, Vec::new(), put("a", "2", None)).await;
                 assert!(written.is_ok(), "{way}, pooler {is_pooler}: {written:?}");
+                drop(network);
             });
         }
     }
@@ -61,11 +62,11 @@ async fn an_idle_session_that_the_network_has_lost_does_not_count() {
     let server = Postgres::start(PostgresSetup::default()).unwrap();
     let configs = WAYS.map(|way| with!(hide(&server, way), connections = 1));
     join_all(WAYS.iter().zip(&configs).map(async |(way, config)| {
-        let network = Relay::start(server.member(0).unwrap().port(), false).await;
-        let store = PostgresBackend::open(std::slice::from_ref(&network.endpoint), config).await.unwrap();
+        let network = Relay::start(server.member(0).unwrap().port(), false);
+        let store = PostgresBackend::open(&[network.proxy.endpoint()], config).await.unwrap();
         write(&store, "a", "1").await;
         // The relay keeps the session open.
-        network.lose_connections();
+        network.proxy.lose_connections();
         let read = timeout(SOON, get(&store, "a")).await;
         assert!(read.is_ok(), "{way}: the idle session counts");
         write(&store, "a", "2").await;

@@ -7,10 +7,8 @@ use std::path::Path;
 use kvdb_core::registry::Environment;
 use kvdb_core::{ErrorKind, Options, Result};
 use kvdb_postgres::{CONVENTIONS, FACTORY, SslMode};
-use kvdb_servers::Tls;
+use kvdb_servers::{Hook, Proxy, Tls, Verdict};
 use tempfile::TempDir;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
 
 use super::*;
 
@@ -373,26 +371,21 @@ async fn prefer_and_allow_use_the_kind_of_connection_that_the_server_accepts() {
     fails(endpoint, "user=mixed&password=wrong", "", "28P01").await;
 }
 
+/// A gateway that agrees to TLS and then hangs up.
+struct BrokenTls;
+
+impl Hook for BrokenTls {
+    fn request(&self, request: Vec<u8>) -> Verdict {
+        let asks_for_tls = request.get(4..8) == Some(&80_877_103_u32.to_be_bytes());
+        if asks_for_tls { Verdict::Close(b"S".to_vec()) } else { Verdict::Forward(request) }
+    }
+}
+
 #[tokio::test]
 #[ignore = "needs: postgres; run: gate"]
 async fn only_prefer_goes_on_in_plain_text_after_a_failed_handshake() {
-    let behind = strict().endpoint.clone();
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let endpoint = listener.local_addr().unwrap().to_string();
-    // A gateway that agrees to TLS and then hangs up.
-    tokio::spawn(async move {
-        while let Ok((mut client, _)) = listener.accept().await {
-            let mut start = [0; 8];
-            client.read_exact(&mut start).await.unwrap();
-            if start.ends_with(&80_877_103_u32.to_be_bytes()) {
-                client.write_all(b"S").await.unwrap();
-                continue;
-            }
-            let mut server = TcpStream::connect(&behind).await.unwrap();
-            server.write_all(&start).await.unwrap();
-            tokio::spawn(async move { tokio::io::copy_bidirectional(&mut client, &mut server).await });
-        }
-    });
+    let gateway = Proxy::with_hook(strict().server.member(0).unwrap().port(), || BrokenTls).unwrap();
+    let endpoint = gateway.endpoint();
     works(&endpoint, "sslmode=prefer", "").await;
     assert_eq!(fails(&endpoint, "sslmode=require", "", "broke").await, ErrorKind::Unavailable);
 }

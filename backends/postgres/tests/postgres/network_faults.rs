@@ -2,7 +2,6 @@
 //! how long recovery took.
 #![allow(clippy::print_stdout)]
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Instant;
 
@@ -13,8 +12,8 @@ use super::relay::Relay;
 use super::shared_server::neighbour;
 use super::*;
 
-async fn relay(is_pooler: bool) -> Arc<Relay> {
-    Relay::start(server().member(0).unwrap().port(), is_pooler).await
+fn relay(is_pooler: bool) -> Relay {
+    Relay::start(server().member(0).unwrap().port(), is_pooler)
 }
 
 fn options() -> Options {
@@ -23,7 +22,7 @@ fn options() -> Options {
 }
 
 async fn handle(relays: &[&Relay], options: &Options) -> Handle {
-    let endpoints = relays.iter().map(|relay| relay.endpoint.clone()).collect();
+    let endpoints = relays.iter().map(|relay| relay.proxy.endpoint()).collect();
     Handle::connect(&kvdb_postgres::FACTORY, endpoints, "", options).await.unwrap()
 }
 
@@ -31,7 +30,7 @@ async fn handle(relays: &[&Relay], options: &Options) -> Handle {
 #[ignore = "needs: postgres; run: gate"]
 async fn a_pooler_that_drops_later_replies_gets_one_call_at_a_time() {
     for isolation in ["read\\ committed", "serializable"] {
-        let pooler = relay(true).await;
+        let pooler = relay(true);
         let options = options().timeout(SOON).set("options", format!("-c default_transaction_isolation={isolation}"));
         let kv = handle(&[&pooler], &options).await;
         let _watch = kv.watch_tree("").await.unwrap();
@@ -43,7 +42,7 @@ async fn a_pooler_that_drops_later_replies_gets_one_call_at_a_time() {
                 assert_eq!(kv.put(&key, "").lease(&LeaseId::Number(7)).await.unwrap_err(), ErrorKind::LeaseNotFound);
                 drop(tokio::time::timeout(Duration::from_micros(50), kv.get("given up")).await);
                 assert_eq!(kv.get(&key).await.unwrap().unwrap().text(), Some(&*value));
-                assert_eq!(pooler.dropped.load(SeqCst), 0);
+                assert_eq!(pooler.replies.dropped.load(SeqCst), 0);
             }
         };
         join_all((0..8).map(task)).await;
@@ -53,35 +52,36 @@ async fn a_pooler_that_drops_later_replies_gets_one_call_at_a_time() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs: postgres; run: gate"]
 async fn the_reply_to_another_call_is_never_data() {
-    let pooler = relay(true).await;
+    let pooler = relay(true);
     let kv = handle(&[&pooler], &options().timeout(SOON)).await;
     kv.put_many([("a", "value of a"), ("b", "value of b")]).await.unwrap();
     kv.get("a").await.unwrap();
-    pooler.repeats.store(true, SeqCst);
+    pooler.replies.repeats.store(true, SeqCst);
     assert_eq!(kv.get("b").await.unwrap().unwrap().text(), Some("value of b"));
-    assert!(!pooler.repeats.load(SeqCst), "no reply was replaced");
+    assert!(!pooler.replies.repeats.load(SeqCst), "no reply was replaced");
 }
 
 /// Every call has the default timeout, so a call that waits for a lost connection fails.
 async fn recovers(is_pooler: bool, host_is_dead: bool, options: Options) {
-    let first = relay(is_pooler).await;
-    let second = relay(is_pooler).await;
-    let other = handle(&[&*relay(is_pooler).await], &options.clone().timeout(SOON)).await;
+    let first = relay(is_pooler);
+    let second = relay(is_pooler);
+    let healthy = relay(is_pooler);
+    let other = handle(&[&healthy], &options.clone().timeout(SOON)).await;
     other.put("a", "1").await.unwrap();
     // The second endpoint would overtake a slow login at the first one.
-    second.vanished.store(usize::MAX, SeqCst);
+    second.proxy.stall();
     let kv = handle(&[&first, &second], &options).await;
     let (lock, mut watch) = (kv.lock("job").await.unwrap(), kv.watch_key("w").await.unwrap());
     until("the handle has several connections", async || {
         join_all((0..8).map(|_| kv.get("a").into_future())).await;
-        first.accepted.load(SeqCst) >= 3
+        first.proxy.connections() >= 3
     })
     .await;
-    second.lose_connections();
+    second.proxy.lose_connections();
     if host_is_dead {
-        first.vanished.store(usize::MAX, SeqCst)
+        first.proxy.stall()
     } else {
-        first.lose_connections()
+        first.proxy.lose_connections()
     }
     let (began, valid_until) = (Instant::now(), lock.valid_until());
     let read = async {
@@ -135,17 +135,17 @@ async fn a_session_without_a_state_does_not_make_a_lost_write_wait() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs: postgres; run: gate"]
 async fn a_handle_that_only_watches_reports_an_outage() {
-    let (network, (reports, mut reported)) = (relay(false).await, tokio::sync::mpsc::unbounded_channel());
+    let (network, (reports, mut reported)) = (relay(false), tokio::sync::mpsc::unbounded_channel());
     let options = options().timeout(SOON).on_outage(move |outage| {
         let _ = reports.send(matches!(outage, Outage::Began { .. }));
     });
     let kv = handle(&[&network], &options).await;
     let _watch = kv.watch_key("w").await.unwrap();
     while reported.try_recv().is_ok() {}
-    network.vanished.store(usize::MAX, SeqCst);
+    network.proxy.stall();
     let began = Instant::now();
     assert_eq!(tokio::time::timeout(SOON, reported.recv()).await.unwrap(), Some(true));
     println!("the outage was reported after {:.1?}", began.elapsed());
-    network.lose_connections();
+    network.proxy.lose_connections();
     assert_eq!(tokio::time::timeout(SOON, reported.recv()).await.unwrap(), Some(false));
 }

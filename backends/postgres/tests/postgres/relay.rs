@@ -3,19 +3,19 @@
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
-use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
-use tokio::net::tcp::OwnedReadHalf;
-use tokio::net::{TcpListener, TcpStream};
+use kvdb_servers::{Hook, Proxy, Verdict};
 
-#[derive(Default)]
 pub(super) struct Relay {
-    pub(super) endpoint: String,
+    pub(super) proxy: Proxy,
+    pub(super) replies: Arc<Replies>,
+}
+
+/// What a relay does to the replies of all its connections.
+#[derive(Default)]
+pub(super) struct Replies {
     is_pooler: bool,
-    /// The number of connections so far.
-    pub(super) accepted: AtomicUsize,
-    /// Connections with a lower number forward nothing.
-    pub(super) vanished: AtomicUsize,
     /// The number of replies that were dropped because their requests came before the end of an earlier one.
     pub(super) dropped: AtomicUsize,
     /// Replaces the next reply that contains `value` by the last one that did.
@@ -24,90 +24,16 @@ pub(super) struct Relay {
 }
 
 impl Relay {
-    pub(super) async fn start(port: u16, is_pooler: bool) -> Arc<Self> {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let relay =
-            Arc::new(Self { endpoint: listener.local_addr().unwrap().to_string(), is_pooler, ..Self::default() });
-        let shared = Arc::clone(&relay);
-        tokio::spawn(async move {
-            while let Ok((client, _)) = listener.accept().await {
-                tokio::spawn(Arc::clone(&shared).serve(client, port));
-            }
-        });
-        relay
+    pub(super) fn start(port: u16, is_pooler: bool) -> Self {
+        let replies = Arc::new(Replies { is_pooler, ..Replies::default() });
+        let shared = Arc::clone(&replies);
+        let new_session =
+            move || Session { replies: Arc::clone(&shared), open: AtomicUsize::new(1), ..Session::default() };
+        Self { proxy: Proxy::with_hook(port, new_session).unwrap(), replies }
     }
+}
 
-    /// Swallows the packets of the present connections. New ones work.
-    pub(super) fn lose_connections(&self) {
-        self.vanished.store(self.accepted.load(SeqCst), SeqCst);
-    }
-
-    async fn serve(self: Arc<Self>, client: TcpStream, port: u16) -> std::io::Result<()> {
-        let number = self.accepted.fetch_add(1, SeqCst);
-        let is_lost = || number < self.vanished.load(SeqCst);
-        let server = TcpStream::connect(("127.0.0.1", port)).await?;
-        client.set_nodelay(true)?;
-        server.set_nodelay(true)?;
-        let ((from_client, mut to_client), (from_server, mut to_server)) = (client.into_split(), server.into_split());
-        let (mut from_client, mut from_server) = (BufReader::new(from_client), BufReader::new(from_server));
-        // Requests without a ReadyForQuery yet. The login is the first one.
-        let open = AtomicUsize::new(1);
-        let requests = async {
-            let mut kind_bytes = 0;
-            let mut request = Vec::new();
-            loop {
-                let part = message(&mut from_client, std::mem::replace(&mut kind_bytes, 1)).await?;
-                request.extend(&part);
-                // A small request is one packet, so it arrives whole or not at all. These messages wait for their Sync.
-                if matches!(part[0], b'P' | b'B' | b'D' | b'E' | b'C') {
-                    continue;
-                }
-                open.fetch_add(usize::from(matches!(part[0], b'S' | b'Q')), SeqCst);
-                let sent = std::mem::take(&mut request);
-                if !is_lost() {
-                    to_server.write_all(&sent).await?;
-                }
-            }
-        };
-        let replies = async {
-            let (mut reply, mut to_drop) = (Vec::new(), 0);
-            loop {
-                let mut part = message(&mut from_server, 1).await?;
-                if part[0] == b'K' && self.is_pooler {
-                    // A pooler sends a process id of its own.
-                    part[5] ^= 0x40;
-                }
-                reply.extend(&part);
-                if part[0] == b'Z' {
-                    let later = open.fetch_sub(1, SeqCst) - 1;
-                    if to_drop > 0 {
-                        to_drop -= 1;
-                        reply.clear();
-                    } else if self.is_pooler && part[5] == b'I' {
-                        // Supavisor up to 2.9 returns the session to its pool here.
-                        to_drop = later;
-                        self.dropped.fetch_add(later, SeqCst);
-                    }
-                } else if to_drop > 0 || !matches!(part[0], b'R' | b'E' | b'A') {
-                    continue;
-                }
-                let sent = self.repeated(std::mem::take(&mut reply));
-                if !is_lost() {
-                    to_client.write_all(&sent).await?;
-                }
-                if part[0] == b'E' {
-                    // The ReadyForQuery of an error comes in a packet of its own.
-                    tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-                }
-            }
-        };
-        let ended = tokio::select! { ended = requests => ended, ended = replies => ended };
-        if is_lost() {
-            std::future::pending::<()>().await;
-        }
-        ended
-    }
-
+impl Replies {
     fn repeated(&self, reply: Vec<u8>) -> Vec<u8> {
         if !reply.windows(6).any(|text| text == b"value ") {
             return reply;
@@ -117,11 +43,70 @@ impl Relay {
     }
 }
 
-/// Reads one message: its kind, which the first one of a client lacks, its length, and its content.
-async fn message(from: &mut BufReader<OwnedReadHalf>, kind_bytes: usize) -> std::io::Result<Vec<u8>> {
-    let mut message = vec![0; kind_bytes + 4];
-    from.read_exact(&mut message).await?;
-    message.resize(kind_bytes + u32::from_be_bytes(*message.last_chunk().unwrap()) as usize, 0);
-    from.read_exact(&mut message[kind_bytes + 4..]).await?;
-    Ok(message)
+/// One connection. It collects messages, and forwards them in the packets that a pooler would send.
+#[derive(Default)]
+struct Session {
+    replies: Arc<Replies>,
+    /// Requests without a ReadyForQuery yet. The login is the first one.
+    open: AtomicUsize,
+    request: Mutex<Vec<u8>>,
+    reply: Mutex<Vec<u8>>,
+    to_drop: AtomicUsize,
+    has_sent_error: AtomicBool,
+}
+
+impl Hook for Session {
+    fn request_length(&self, received: &[u8]) -> Option<usize> {
+        message_length(received)
+    }
+
+    fn reply_length(&self, received: &[u8]) -> Option<usize> {
+        message_length(received)
+    }
+
+    fn request(&self, message: Vec<u8>) -> Verdict {
+        let mut request = self.request.lock().unwrap();
+        request.extend_from_slice(&message);
+        // A small request is one packet, so it arrives whole or not at all. These messages wait for their Sync.
+        if matches!(message[0], b'P' | b'B' | b'D' | b'E' | b'C') {
+            return Verdict::Forward(Vec::new());
+        }
+        self.open.fetch_add(usize::from(matches!(message[0], b'S' | b'Q')), SeqCst);
+        Verdict::Forward(std::mem::take(&mut request))
+    }
+
+    fn reply(&self, mut message: Vec<u8>) -> Verdict {
+        if self.has_sent_error.swap(false, SeqCst) {
+            // The ReadyForQuery of an error comes in a packet of its own.
+            std::thread::sleep(Duration::from_millis(20));
+        }
+        if message[0] == b'K' && self.replies.is_pooler {
+            // A pooler sends a process id of its own.
+            message[5] ^= 0x40;
+        }
+        let mut reply = self.reply.lock().unwrap();
+        reply.extend_from_slice(&message);
+        let is_dropped = self.to_drop.load(SeqCst) > 0;
+        if message[0] == b'Z' {
+            let later = self.open.fetch_sub(1, SeqCst) - 1;
+            if is_dropped {
+                self.to_drop.fetch_sub(1, SeqCst);
+                reply.clear();
+            } else if self.replies.is_pooler && message[5] == b'I' {
+                // Supavisor up to 2.9 returns the session to its pool here.
+                self.to_drop.store(later, SeqCst);
+                self.replies.dropped.fetch_add(later, SeqCst);
+            }
+        } else if is_dropped || !matches!(message[0], b'R' | b'E' | b'A') {
+            return Verdict::Forward(Vec::new());
+        }
+        self.has_sent_error.store(message[0] == b'E', SeqCst);
+        Verdict::Forward(self.replies.repeated(std::mem::take(&mut reply)))
+    }
+}
+
+/// A message has its kind, its length and its content. A client's first message has no kind, so it begins with a zero.
+fn message_length(received: &[u8]) -> Option<usize> {
+    let kind_bytes = usize::from(received[0] != 0);
+    Some(kind_bytes + u32::from_be_bytes(*received[kind_bytes..].first_chunk()?) as usize)
 }

@@ -1,8 +1,6 @@
 //! Tests leases when the server's clock jumps back, either temporarily or permanently.
 
-use std::io::Write as _;
-use std::net::{TcpListener, TcpStream};
-use std::thread;
+use kvdb_servers::{Hook, Verdict};
 
 use super::*;
 
@@ -13,28 +11,14 @@ const START: u64 = 1_800_000_000;
 /// A server whose scripts see a clock that only the test moves. All times are in seconds.
 struct Clocked {
     server: Server,
-    /// A proxy that replaces `TIME` in scripts.
-    endpoint: String,
+    proxy: Proxy,
 }
 
 impl Clocked {
     fn start() -> Self {
         let server = Server::start(&[]);
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let endpoint = listener.local_addr().unwrap().to_string();
-        let target = server.endpoint.clone();
-        thread::spawn(move || {
-            for client in listener.incoming().flatten() {
-                let Ok(server) = TcpStream::connect(&target) else { continue };
-                client.set_nodelay(true).unwrap();
-                server.set_nodelay(true).unwrap();
-                let mut replies = server.try_clone().unwrap();
-                let mut to_client = client.try_clone().unwrap();
-                thread::spawn(move || std::io::copy(&mut replies, &mut to_client));
-                thread::spawn(move || forward_requests(&client, server));
-            }
-        });
-        let clocked = Self { server, endpoint };
+        let proxy = Proxy::with_hook(server.member.port(), || TestClock).unwrap();
+        let clocked = Self { server, proxy };
         clocked.set(START);
         clocked
     }
@@ -44,7 +28,7 @@ impl Clocked {
     }
 
     async fn open(&self, options: &Options) -> RedisBackend {
-        open(&self.endpoint, options).await.unwrap()
+        open(&self.proxy.endpoint(), options).await.unwrap()
     }
 }
 
@@ -53,17 +37,30 @@ fn with_test_clock(script: &str) -> String {
     script.replace("call('TIME')", "call('MGET', 'seconds', 'microseconds')")
 }
 
-fn forward_requests(client: &TcpStream, mut server: TcpStream) {
-    let mut parser = redis::Parser::new();
-    while let Ok(request) = parser.parse_value(client) {
-        let mut words: Vec<Vec<u8>> = redis::from_redis_value(request).unwrap();
+/// Replaces `TIME` in the scripts that a client loads.
+struct TestClock;
+
+impl Hook for TestClock {
+    fn request_length(&self, received: &[u8]) -> Option<usize> {
+        Some(packed(first_command(received)?).len())
+    }
+
+    fn request(&self, request: Vec<u8>) -> Verdict {
+        let mut words = first_command(&request).unwrap();
         if words[0] == b"SCRIPT" && words[1] == b"LOAD" {
             words[2] = with_test_clock(&String::from_utf8_lossy(&words[2])).into();
         }
-        if server.write_all(&redis::Cmd::new().arg(words).get_packed_command()).is_err() {
-            return;
-        }
+        Verdict::Forward(packed(words))
     }
+}
+
+/// Returns the words of the first command, once it is complete.
+fn first_command(received: &[u8]) -> Option<Vec<Vec<u8>>> {
+    Some(redis::from_redis_value(redis::parse_redis_value(received).ok()?).unwrap())
+}
+
+fn packed(words: Vec<Vec<u8>>) -> Vec<u8> {
+    redis::Cmd::new().arg(words).get_packed_command()
 }
 
 /// Puts a key under a new lease.

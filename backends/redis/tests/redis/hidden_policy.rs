@@ -19,7 +19,8 @@ async fn no_store_is_created_unless_an_option_vouches_for_the_policy() {
     let denying = without_info();
     let hiding = Server::start(&[]);
     hiding.add_user("");
-    let hidden = editing(&hiding, |reply| overwrite(reply, "maxmemory_p", b"x")).await;
+    let proxy = editing(&hiding, |reply| overwrite(reply, "maxmemory_p", b"x"));
+    let hidden = proxy.endpoint();
     for (server, endpoint) in [(&denying, &denying.endpoint), (&hiding, &hidden)] {
         let lazy = open(endpoint, &unvouched().set("create", "on-write")).await.unwrap();
         assert_eq!(read(&lazy, "a").await.unwrap(), None);

@@ -5,34 +5,22 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use kvdb_recipes::Queue;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::{TcpListener, TcpStream};
+use kvdb_servers::{Hook, Verdict};
 
 use super::*;
 
-/// Starts a proxy that edits the replies of a server. Returns its address.
-pub(super) async fn editing(server: &Server, edit: impl Fn(&mut Vec<u8>) + Clone + Send + Sync + 'static) -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap().to_string();
-    let target = server.endpoint.clone();
-    tokio::spawn(async move {
-        while let Ok((client, _)) = listener.accept().await {
-            let Ok(server) = TcpStream::connect(&target).await else { continue };
-            let (mut requests, mut to_client) = client.into_split();
-            let (mut replies, mut to_server) = server.into_split();
-            tokio::spawn(async move { tokio::io::copy(&mut requests, &mut to_server).await });
-            let edit = edit.clone();
-            tokio::spawn(async move {
-                let mut reply = Vec::with_capacity(1 << 16);
-                while let Ok(1..) = replies.read_buf(&mut reply).await {
-                    edit(&mut reply);
-                    let _ = to_client.write_all(&reply).await;
-                    reply.clear();
-                }
-            });
-        }
-    });
-    address
+/// Starts a proxy that edits the replies of a server.
+pub(super) fn editing(server: &Server, edit: impl Fn(&mut Vec<u8>) + Clone + Send + Sync + 'static) -> Proxy {
+    Proxy::with_hook(server.member.port(), move || Editor(edit.clone())).unwrap()
+}
+
+struct Editor<F>(F);
+
+impl<F: Fn(&mut Vec<u8>) + Send + Sync + 'static> Hook for Editor<F> {
+    fn reply(&self, mut reply: Vec<u8>) -> Verdict {
+        (self.0)(&mut reply);
+        Verdict::Forward(reply)
+    }
 }
 
 pub(super) fn overwrite(reply: &mut [u8], field: &str, value: &[u8]) {
@@ -45,7 +33,8 @@ pub(super) fn overwrite(reply: &mut [u8], field: &str, value: &[u8]) {
 #[ignore = "needs: redis; run: gate"]
 async fn a_constant_run_id_does_not_hide_a_restart() {
     let server = Server::start(&[]);
-    let endpoint = editing(&server, |reply| overwrite(reply, "run_id:", &[b'0'; 40])).await;
+    let proxy = editing(&server, |reply| overwrite(reply, "run_id:", &[b'0'; 40]));
+    let endpoint = proxy.endpoint();
     let epoch = async || {
         connect(&endpoint, &plain()).await.put("a", "1").await.unwrap();
         server.ask::<String>(&format!("HGET {} epoch", part("header")))
@@ -60,7 +49,8 @@ async fn a_constant_run_id_does_not_hide_a_restart() {
 #[ignore = "needs: redis; run: gate"]
 async fn a_32_bit_server_is_refused_before_the_first_write() {
     let server = Server::start(&[]);
-    let endpoint = editing(&server, |reply| overwrite(reply, "arch_bits:", b"32")).await;
+    let proxy = editing(&server, |reply| overwrite(reply, "arch_bits:", b"32"));
+    let endpoint = proxy.endpoint();
     assert_says(&refused(&endpoint, &plain()).await, "32-bit");
     assert_eq!(server.ask::<u64>("DBSIZE"), 0);
 }
@@ -81,7 +71,8 @@ async fn an_unknown_error_ends_no_watch_and_no_worker() {
                 *reply = b"-ERR the backend is not ready\r\n".to_vec();
             }
         };
-        let kv = connect(&editing(&server, edit).await, &as_user(plain())).await;
+        let proxy = editing(&server, edit);
+        let kv = connect(&proxy.endpoint(), &as_user(plain())).await;
         let mut watch = kv.watch_key("a").await.unwrap();
         let queue = Queue::new(&kv, "mail");
         server.run("CLIENT KILL USER app");

@@ -93,7 +93,7 @@ async fn a_condition_on_the_version_minus_one_sees_a_concurrent_write() {
     connect(&server.endpoints()).await.put("k", "first").await.unwrap();
     peer::peer_at(&server.endpoints()[0]).await.set_data("/app/k=", b"the marker", None).await.unwrap();
     set_counter(&server, "the marker", -1);
-    let relay = relay::Relay::to(&server.endpoints()[0]).await;
+    let relay = relay::Relay::to(&server);
     let kv = connect(&[relay.endpoint()]).await;
     let rival = connect(&server.endpoints()).await;
     let read = kv.get("k").await.unwrap().unwrap();

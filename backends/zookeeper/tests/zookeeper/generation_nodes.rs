@@ -36,7 +36,7 @@ async fn a_condition_notices_that_a_user_without_generation_nodes_recreated_the_
         let bob = client_of("bob").await;
         let open = CreateMode::Persistent.with_acls(Acls::anyone_all());
         bob.create(&path, b"old", &open).await.unwrap();
-        let relay = Relay::to(&stock().endpoints()[0]).await;
+        let relay = Relay::to(stock());
         let kv = handle_at(&[relay.endpoint()], &apps, ann()).await;
         relay.before(STALE, async move {
             bob.delete(&path, None).await.unwrap();

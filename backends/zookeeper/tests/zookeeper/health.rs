@@ -17,7 +17,7 @@ const FOLLOWER: Report = Report { mode: "follower", ..LEADER };
 async fn members_that_report(reports: [Report; 3]) -> Vec<MemberInfo> {
     let mut relays = Vec::new();
     for Report { mode, zxid, nodes } in reports {
-        let relay = Relay::to(&server().endpoints()[0]).await;
+        let relay = Relay::to(server());
         relay.report(format!(
             "Zookeeper version: 3.9.3-c26634f, built on 2024-10-17 23:21 UTC\nLatency min/avg/max: 0/0.0/0\n\
              Received: 1\nSent: 0\nConnections: 1\nOutstanding: 0\nZxid: {zxid:#x}\nMode: {mode}\nNode count: {nodes}\n"

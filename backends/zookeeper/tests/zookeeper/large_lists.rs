@@ -52,7 +52,7 @@ async fn a_list_of_a_quiet_directory_transfers_its_values_once() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs: zookeeper; run: gate"]
 async fn a_list_sends_far_fewer_requests_than_it_has_keys() {
-    let relay = Relay::to(&server().endpoints()[0]).await;
+    let relay = Relay::to(server());
     let kv = handle_at(&[relay.endpoint()], large_domain().await, patient_options()).await;
     assert_eq!(kv.list("d").await.unwrap().len(), KEYS);
     assert!(relay.requests() < KEYS / 4, "{} requests for {KEYS} keys", relay.requests());

@@ -1,19 +1,20 @@
 //! Tests which lease a read reports when replies are late or lost. A znode records only its session, which several
 //! leases can share.
 
+use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
+use kvdb_servers::{Hook, Proxy, Verdict};
 use tokio::sync::oneshot;
 
+use super::relay::message_length;
 use super::*;
 
 /// Opcodes of ZooKeeper's protocol.
 const GET_DATA: i32 = 4;
 const MULTI: i32 = 14;
 
-/// A reply that the relay holds back. Dropping it closes the connection, so the reply is lost.
+/// A reply that the proxy holds back. Dropping it closes the connection, so the reply is lost.
 struct HeldReply(oneshot::Sender<()>);
 
 impl HeldReply {
@@ -28,57 +29,44 @@ struct Trap {
     caught: oneshot::Sender<HeldReply>,
 }
 
-async fn read_frame(stream: &mut (impl AsyncRead + Unpin)) -> Option<Vec<u8>> {
-    let length = stream.read_u32().await.ok()?;
-    let mut frame = length.to_be_bytes().to_vec();
-    frame.resize(4 + length as usize, 0);
-    stream.read_exact(&mut frame[4..]).await.ok()?;
-    Some(frame)
+/// Springs the trap on one connection.
+struct Trapper {
+    trap: Arc<Mutex<Option<Trap>>>,
+    by_xid: Mutex<HashMap<Vec<u8>, Trap>>,
 }
 
-async fn relay(mut client: TcpStream, trap: Arc<Mutex<Option<Trap>>>) -> Option<()> {
-    let mut server = TcpStream::connect(&server().endpoints()[0]).await.ok()?;
-    let mut first = [0];
-    client.peek(&mut first).await.ok()?;
-    // A four-letter command has no frames.
-    if first[0].is_ascii_lowercase() {
-        return tokio::io::copy_bidirectional(&mut client, &mut server).await.ok().map(drop);
+impl Hook for Trapper {
+    fn request_length(&self, received: &[u8]) -> Option<usize> {
+        message_length(received)
     }
-    // The handshake has no xid and no opcode.
-    server.write_all(&read_frame(&mut client).await?).await.ok()?;
-    client.write_all(&read_frame(&mut server).await?).await.ok()?;
-    let (mut from_client, mut to_client) = client.split();
-    let (mut from_server, mut to_server) = server.split();
-    let by_xid = Mutex::new(std::collections::HashMap::new());
-    let requests = async {
-        loop {
-            let frame = read_frame(&mut from_client).await?;
-            let sprung = trap.lock().unwrap().take_if(|trap| frame[8..12] == trap.opcode.to_be_bytes());
-            by_xid.lock().unwrap().extend(sprung.map(|trap| (frame[4..8].to_vec(), trap)));
-            to_server.write_all(&frame).await.ok()?;
-        }
-    };
-    let replies = async {
-        loop {
-            let frame = read_frame(&mut from_server).await?;
-            let sprung = by_xid.lock().unwrap().remove(&frame[4..8]);
-            if let Some(trap) = sprung {
-                let (deliver, delivered) = oneshot::channel();
-                trap.caught.send(HeldReply(deliver)).ok()?;
-                delivered.await.ok()?;
+
+    fn reply_length(&self, received: &[u8]) -> Option<usize> {
+        message_length(received)
+    }
+
+    fn request(&self, frame: Vec<u8>) -> Verdict {
+        // A handshake has the epoch of its last zxid in place of an opcode. That is 0 on a single server.
+        let sprung = self.trap.lock().unwrap().take_if(|trap| frame.get(8..12) == Some(&trap.opcode.to_be_bytes()));
+        self.by_xid.lock().unwrap().extend(sprung.map(|trap| (frame[4..8].to_vec(), trap)));
+        Verdict::Forward(frame)
+    }
+
+    fn reply(&self, frame: Vec<u8>) -> Verdict {
+        let sprung = frame.get(4..8).and_then(|xid| self.by_xid.lock().unwrap().remove(xid));
+        if let Some(trap) = sprung {
+            let (deliver, delivered) = oneshot::channel();
+            if trap.caught.send(HeldReply(deliver)).is_err() || delivered.blocking_recv().is_err() {
+                return Verdict::Close(Vec::new());
             }
-            to_client.write_all(&frame).await.ok()?;
         }
-    };
-    tokio::select! {
-        end = requests => end,
-        end = replies => end,
+        Verdict::Forward(frame)
     }
 }
 
-/// A handle behind a relay, with an absent key and two leases that share a session.
+/// A handle behind a proxy, with an absent key and two leases that share a session.
 struct Fixture {
     store: ZooKeeperBackend,
+    _proxy: Proxy,
     trap: Arc<Mutex<Option<Trap>>>,
     key: Key,
     range: KeyRange,
@@ -88,18 +76,11 @@ struct Fixture {
 
 impl Fixture {
     async fn new(layout: Layout) -> Self {
-        // The server's start must not count against the handle's timeouts.
-        server();
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap().to_string();
         let trap = Arc::default();
         let shared = Arc::clone(&trap);
-        tokio::spawn(async move {
-            while let Ok((client, _)) = listener.accept().await {
-                tokio::spawn(relay(client, Arc::clone(&shared)));
-            }
-        });
-        let store = open_at(&[address], &with!(patient(), layout = layout)).await;
+        let new_hook = move || Trapper { trap: Arc::clone(&shared), by_xid: Mutex::default() };
+        let proxy = Proxy::with_hook(server().member(0).unwrap().port(), new_hook).unwrap();
+        let store = open_at(&[proxy.endpoint()], &with!(patient(), layout = layout)).await;
         let prefix = prefix();
         let key = Key::from(format!("{prefix}k"));
         // With the parent nodes in place, a write sends only one multi.
@@ -107,7 +88,7 @@ impl Fixture {
         deleted(&store, &key).await;
         let (first, ttl) = store.grant(Duration::from_secs(40)).await.unwrap();
         let (second, _) = store.grant(ttl).await.unwrap();
-        Self { store, trap, key, range: KeyRange::prefix(prefix.as_bytes()), first, second }
+        Self { store, _proxy: proxy, trap, key, range: KeyRange::prefix(prefix.as_bytes()), first, second }
     }
 
     /// Runs a call until the server has replied to its request with this opcode.

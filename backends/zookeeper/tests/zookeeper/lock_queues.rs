@@ -1,15 +1,13 @@
 //! Tests how many requests it takes to read a long lock queue, and how large the replies are.
 
-use std::io;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use futures_util::future::join_all;
 use kvdb_core::{Handle, KvdbExt, Options};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
-use tokio::net::{TcpListener, TcpStream};
+use kvdb_servers::{Hook, Proxy, Verdict};
 
+use super::relay::{is_text, message_length};
 use super::*;
 
 const REPLY_LIMIT: usize = 16 << 20;
@@ -17,52 +15,66 @@ const REPLY_LIMIT: usize = 16 << 20;
 /// The size of each frame that was sent in one direction.
 type Frames = Arc<Mutex<Vec<usize>>>;
 
-/// Copies frames until either side disconnects. A frame begins with its length. From the first frame that is longer than
-/// `stall_above`, frames are only recorded.
-async fn relay(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, frames: Frames, stall_above: u32) -> io::Result<()> {
-    let mut is_stalled = false;
-    loop {
-        let length = from.read_u32().await?;
-        frames.lock().unwrap().push(length as usize);
-        is_stalled |= length > stall_above;
-        let mut frame = (&mut from).take(length.into());
-        if is_stalled {
-            tokio::io::copy(&mut frame, &mut tokio::io::sink()).await?;
-        } else {
-            to.write_u32(length).await?;
-            tokio::io::copy(&mut frame, &mut to).await?;
+/// Records the frames of one connection. From the first request that is longer than `stall_above`, it forwards no requests.
+struct Meter {
+    requests: Frames,
+    replies: Frames,
+    stall_above: usize,
+    is_stalled: AtomicBool,
+}
+
+impl Hook for Meter {
+    fn request_length(&self, received: &[u8]) -> Option<usize> {
+        message_length(received)
+    }
+
+    fn reply_length(&self, received: &[u8]) -> Option<usize> {
+        message_length(received)
+    }
+
+    fn request(&self, request: Vec<u8>) -> Verdict {
+        if record(&self.requests, &request).is_some_and(|size| size > self.stall_above) {
+            self.is_stalled.store(true, Ordering::Relaxed);
         }
+        Verdict::Forward(if self.is_stalled.load(Ordering::Relaxed) { Vec::new() } else { request })
+    }
+
+    fn reply(&self, reply: Vec<u8>) -> Verdict {
+        record(&self.replies, &reply);
+        Verdict::Forward(reply)
     }
 }
 
+/// Records and returns the size of a frame, without the four bytes of its length.
+fn record(frames: &Frames, message: &[u8]) -> Option<usize> {
+    let size = (!is_text(message)).then(|| message.len() - 4);
+    frames.lock().unwrap().extend(size);
+    size
+}
+
 /// A proxy in front of the shared server, and the frames that it has received.
-#[derive(Clone)]
 struct Recorder {
-    address: String,
-    connections: Arc<AtomicUsize>,
+    proxy: Proxy,
     requests: Frames,
     replies: Frames,
 }
 
 impl Recorder {
     /// A connection stalls at its first request that is longer than `stall_above`.
-    async fn start(stall_above: u32) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap().to_string();
-        let recorder =
-            Self { address, connections: Arc::default(), requests: Frames::default(), replies: Frames::default() };
-        tokio::spawn(recorder.clone().serve(listener, stall_above));
-        recorder
-    }
-
-    async fn serve(self, listener: TcpListener, stall_above: u32) {
-        loop {
-            let (from_client, to_client) = listener.accept().await.unwrap().0.into_split();
-            let (from_server, to_server) = TcpStream::connect(&server().endpoints()[0]).await.unwrap().into_split();
-            self.connections.fetch_add(1, Ordering::Relaxed);
-            tokio::spawn(relay(from_client, to_server, self.requests.clone(), stall_above));
-            tokio::spawn(relay(from_server, to_client, self.replies.clone(), u32::MAX));
-        }
+    fn start(stall_above: usize) -> Self {
+        let requests = Frames::default();
+        let replies = Frames::default();
+        let new_meter = {
+            let requests = Arc::clone(&requests);
+            let replies = Arc::clone(&replies);
+            move || Meter {
+                requests: Arc::clone(&requests),
+                replies: Arc::clone(&replies),
+                stall_above,
+                is_stalled: false.into(),
+            }
+        };
+        Self { proxy: Proxy::with_hook(server().member(0).unwrap().port(), new_meter).unwrap(), requests, replies }
     }
 
     /// Returns the frames since the previous call.
@@ -98,8 +110,8 @@ async fn read_queue(waiters: usize, value: &str) -> Traffic {
         drop(written(&store, vec![], copy).await);
     }
 
-    let recorder = Recorder::start(u32::MAX).await;
-    let reader = handle_at(recorder.address.clone(), &domain).await;
+    let recorder = Recorder::start(usize::MAX);
+    let reader = handle_at(recorder.proxy.endpoint(), &domain).await;
     reader.get("connected").await.unwrap();
     recorder.take();
     assert!(reader.lock_holder("job").await.unwrap().is_some());
@@ -127,21 +139,21 @@ async fn a_queue_of_large_values_keeps_to_the_limit_on_replies() {
 #[ignore = "needs: zookeeper; run: gate"]
 async fn small_znodes_that_are_read_with_a_queue_leave_room_for_concurrent_reads() {
     const READS: usize = 20;
-    const READ_BYTES: u32 = 5_000;
+    const READ_BYTES: usize = 5_000;
     let prefix = prefix();
     let waiters = (0..16).map(|n| Key::from(format!("{prefix}_kvdb/lock/job/{n}")));
     let others = (0..8).map(|n| Key::from(format!("{prefix}{n:0800}")));
     let keys: Vec<Key> = waiters.chain(others).collect();
     drop(commit(&open().await, vec![], keys.iter().map(|key| put(key, "1")).collect()).await);
 
-    let recorder = Recorder::start(READ_BYTES).await;
-    let store = open_at(std::slice::from_ref(&recorder.address), &patient()).await;
+    let recorder = Recorder::start(READ_BYTES);
+    let store = open_at(&[recorder.proxy.endpoint()], &patient()).await;
     assert!(get(&store, &keys[0]).await.is_some());
-    let connections = recorder.connections.load(Ordering::Relaxed);
-    let sent = || recorder.requests.lock().unwrap().iter().filter(|&&bytes| bytes > READ_BYTES as usize).count();
+    let connections = recorder.proxy.connections();
+    let sent = || recorder.requests.lock().unwrap().iter().filter(|&&bytes| bytes > READ_BYTES).count();
     tokio::select! {
         _ = join_all((0..READS).map(|_| store.get_together(&keys))) => panic!("the reads have ended, {} were sent", sent()),
         () = until("every read is in flight", async || sent() >= READS) => {}
     }
-    assert_eq!(recorder.connections.load(Ordering::Relaxed), connections, "some reads waited for a new connection");
+    assert_eq!(recorder.proxy.connections(), connections, "some reads waited for a new connection");
 }

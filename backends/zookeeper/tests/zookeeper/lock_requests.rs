@@ -18,7 +18,7 @@ impl Counted {
     async fn start() -> Self {
         let setup = ZooKeeperSetup::default().max_client_cnxns(0).container_check_ms(3_600_000);
         let server = ZooKeeper::start(setup.config("maxSessionTimeout=600000")).unwrap();
-        let relay = Relay::to(&server.endpoints()[0]).await;
+        let relay = Relay::to(&server);
         let counted = Self { server, relay, domain: new_domain() };
         // The first keys of a new domain also create its generation nodes.
         let keys = (0..1_000).map(|number| (number.to_string(), ""));

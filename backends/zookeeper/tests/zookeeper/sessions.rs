@@ -63,7 +63,7 @@ async fn a_slow_upload_is_not_silence() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs: zookeeper; run: soak-timing"]
 async fn an_upload_that_stalls_ends_before_the_session_and_is_not_called_too_large() {
-    let relay = relay::Relay::to(&server().endpoints()[0]).await;
+    let relay = relay::Relay::to(server());
     let kv = handle_at(&[relay.endpoint()], &new_domain(), Options::new()).await;
     let lock = kv.lock("job").ttl(Duration::from_secs(10)).await.unwrap();
     // The upload begins when the first keep-alive is due.

@@ -3,10 +3,13 @@
 #![allow(clippy::print_stdout)]
 
 use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use futures_util::future::join_all;
 use kvdb_core::{Handle, KvdbExt, Options};
+use kvdb_servers::{Hook, Proxy, Verdict};
 
 use super::*;
 
@@ -23,25 +26,16 @@ pub(super) enum Sickness {
     NotServing,
 }
 
-/// Forwards connections to a server, or closes them once the returned sender is dropped.
-async fn gate(port: u16) -> (u16, tokio::sync::watch::Sender<()>) {
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let own = listener.local_addr().unwrap().port();
-    let (serving, serves) = tokio::sync::watch::channel(());
-    tokio::spawn(async move {
-        while let Ok((mut client, _)) = listener.accept().await {
-            let mut serves = serves.clone();
-            tokio::spawn(async move {
-                let Ok(mut server) = tokio::net::TcpStream::connect(("127.0.0.1", port)).await else { return };
-                tokio::select! {
-                    biased;
-                    _ = serves.changed() => {}
-                    _ = tokio::io::copy_bidirectional(&mut client, &mut server) => {}
-                }
-            });
-        }
-    });
-    (own, serving)
+/// Closes a connection at its first request, unless the server is serving.
+#[derive(Clone)]
+struct Gate {
+    is_serving: Arc<AtomicBool>,
+}
+
+impl Hook for Gate {
+    fn request(&self, request: Vec<u8>) -> Verdict {
+        if self.is_serving.load(Ordering::SeqCst) { Verdict::Forward(request) } else { Verdict::Close(Vec::new()) }
+    }
 }
 
 /// A follower falls sick. Several handles run, because each chooses its servers at random.
@@ -49,7 +43,10 @@ pub(super) async fn calls_watches_and_locks_go_on(naming: Naming, sickness: Sick
     let servers = ZooKeeper::start(ZooKeeperSetup::default().nodes(3).config("syncLimit=20")).unwrap();
     let leader = servers.leader().unwrap();
     let members = [1, 2, 3].map(|step| servers.member((leader + step) % 3).unwrap());
-    let (first, serving) = gate(members[0].port()).await;
+    let is_serving = Arc::new(AtomicBool::new(true));
+    let gate = Gate { is_serving: Arc::clone(&is_serving) };
+    let proxy = Proxy::with_hook(members[0].port(), move || gate.clone()).unwrap();
+    let first = proxy.port();
     let addresses =
         [first, members[1].port(), members[2].port()].map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
     kvdb_net::set_addresses("localhost", first, addresses.into());
@@ -81,7 +78,10 @@ pub(super) async fn calls_watches_and_locks_go_on(naming: Naming, sickness: Sick
     }
     match sickness {
         Sickness::Frozen => members[0].pause().unwrap(),
-        Sickness::NotServing => drop(serving),
+        Sickness::NotServing => {
+            is_serving.store(false, Ordering::SeqCst);
+            proxy.half_close();
+        }
     }
     let newcomer = async { connect().await.lock("new").await.unwrap().release().await.unwrap() };
     tokio::join!(join_all(clients), newcomer);

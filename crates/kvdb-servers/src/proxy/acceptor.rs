@@ -1,6 +1,6 @@
 //! The thread that accepts connections, and closes the listener while the proxy is cut.
 
-use super::{REBIND, Switchboard, copy};
+use super::{Hook, NewHook, REBIND, Switchboard, copy};
 use crate::ports;
 use crate::wait::{self, lock};
 use std::io;
@@ -14,7 +14,7 @@ const TRIES: usize = 10;
 pub(super) fn bind_somewhere() -> io::Result<TcpListener> {
     let mut last = io::Error::other("no free port");
     for port in ports::free(TRIES)? {
-        match bind(port) {
+        match TcpListener::bind((Ipv4Addr::LOCALHOST, port)) {
             Ok(listener) => return Ok(listener),
             Err(e) => last = e,
         }
@@ -22,19 +22,15 @@ pub(super) fn bind_somewhere() -> io::Result<TcpListener> {
     Err(last)
 }
 
-pub(super) fn start(board: Arc<Switchboard>, listener: TcpListener) -> io::Result<JoinHandle<()>> {
-    thread::Builder::new().name("proxy".into()).spawn(move || run(&board, listener))
+pub(super) fn start(board: Arc<Switchboard>, listener: TcpListener, new_hook: NewHook) -> io::Result<JoinHandle<()>> {
+    thread::Builder::new().name("proxy".into()).spawn(move || run(&board, listener, new_hook))
 }
 
-pub(super) fn bind(port: u16) -> io::Result<TcpListener> {
-    TcpListener::bind((Ipv4Addr::LOCALHOST, port))
-}
-
-fn run(board: &Arc<Switchboard>, first: TcpListener) {
+fn run(board: &Arc<Switchboard>, first: TcpListener, mut new_hook: NewHook) {
     let mut listener = Some(first);
     loop {
         if let Some(listener) = listener.take() {
-            serve(board, &listener);
+            serve(board, &listener, &mut new_hook);
             // Closing isn't enough, because a child forked by another thread holds a copy of the socket until it calls
             // exec.
             rustix::net::shutdown(&listener, rustix::net::Shutdown::Both).ok();
@@ -46,14 +42,14 @@ fn run(board: &Arc<Switchboard>, first: TcpListener) {
             return;
         }
         // If this fails, the caller that waits for the port returns an error at its own deadline.
-        listener = wait::until(REBIND, || Ok(bind(board.port).ok())).ok().flatten();
+        listener = wait::until(REBIND, || Ok(TcpListener::bind(board.address).ok())).ok().flatten();
         let listening = listener.is_some();
         board.change(|routing| routing.listening = listening);
     }
 }
 
 /// Accepts until the proxy refuses or ends.
-fn serve(board: &Arc<Switchboard>, listener: &TcpListener) {
+fn serve(board: &Arc<Switchboard>, listener: &TcpListener, new_hook: &mut NewHook) {
     loop {
         let turned = {
             let routing = lock(&board.routing);
@@ -63,13 +59,13 @@ fn serve(board: &Arc<Switchboard>, listener: &TcpListener) {
             return;
         }
         if let Ok((client, _)) = listener.accept() {
-            forward(board, client);
+            forward(board, client, new_hook());
         }
     }
 }
 
 /// If no thread can be started, the client gets a reset.
-fn forward(board: &Arc<Switchboard>, client: TcpStream) {
+fn forward(board: &Arc<Switchboard>, client: TcpStream, hook: Box<dyn Hook>) {
     let board = Arc::clone(board);
-    thread::Builder::new().name("proxy-connection".into()).spawn(move || copy::run(&board, client)).ok();
+    thread::Builder::new().name("proxy-connection".into()).spawn(move || copy::run(&board, client, &*hook)).ok();
 }

@@ -18,6 +18,8 @@ pub(super) struct Connection {
     /// Bytes of replies that were forwarded.
     pub(super) replied: AtomicU64,
     dead: AtomicBool,
+    lost: AtomicBool,
+    closed: AtomicBool,
     half_closed: AtomicBool,
     swallowed: AtomicBool,
 }
@@ -35,6 +37,8 @@ impl Connection {
             server,
             replied: AtomicU64::new(0),
             dead: AtomicBool::new(false),
+            lost: AtomicBool::new(false),
+            closed: AtomicBool::new(false),
             half_closed: AtomicBool::new(false),
             swallowed: AtomicBool::new(false),
         })
@@ -52,6 +56,25 @@ impl Connection {
             // Wakes the thread that reads. Sends nothing to the other side.
             end.shutdown(Shutdown::Read).ok();
         }
+    }
+
+    pub(super) fn lose(&self) {
+        self.lost.store(true, Ordering::SeqCst);
+    }
+
+    pub(super) fn is_lost(&self) -> bool {
+        self.lost.load(Ordering::SeqCst)
+    }
+
+    /// Closes both sides without a reset. The threads drop what they still read, and end when their peers close.
+    pub(super) fn close(&self) {
+        self.closed.store(true, Ordering::SeqCst);
+        self.half_close();
+        self.server.shutdown(Shutdown::Write).ok();
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        self.closed.load(Ordering::SeqCst)
     }
 
     pub(super) fn half_close(&self) {

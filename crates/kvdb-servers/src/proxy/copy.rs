@@ -3,7 +3,7 @@
 use super::connection::{Connection, refuse};
 use super::requests::Parser;
 use super::rules::Rules;
-use super::{Routing, Switchboard};
+use super::{Hook, Routing, Switchboard, Verdict};
 use crate::wait::lock;
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpStream};
@@ -18,42 +18,50 @@ const CONNECT: Duration = Duration::from_secs(2);
 /// The connection is over, in whatever way.
 struct Over;
 
+/// The messages that one thread of a connection forwards.
+#[derive(Clone, Copy)]
+enum Direction {
+    Requests,
+    Replies,
+}
+
 /// Forwards one connection until it ends.
-pub(super) fn run(board: &Arc<Switchboard>, client: TcpStream) {
+pub(super) fn run(board: &Arc<Switchboard>, client: TcpStream, hook: &dyn Hook) {
     let tag = client.peer_addr().ok().and_then(|from| (board.whose)(from, client.local_addr().ok()?));
-    let Some(connection) = open(board, client, tag) else { return };
-    let (board_up, up) = (Arc::clone(board), Arc::clone(&connection));
-    let upward = thread::Builder::new().name("proxy-up".into()).spawn(move || {
-        let mut parser = Parser::default();
-        copy(&board_up, &up, &up.client, &up.server, |bytes| {
-            // Counted before it is sent, so the count is right when the reply arrives.
-            parser.feed(bytes, |method, path| board_up.requests.add(method, path));
-            send_up(&board_up, &up, bytes)
-        });
-    });
-    match upward {
-        Ok(upward) => {
-            copy(board, &connection, &connection.server, &connection.client, |bytes| {
-                send_down(board, &connection, bytes)
+    let Some(connection) = open(board, client, tag, hook) else { return };
+    thread::scope(|scope| {
+        let upward = thread::Builder::new().name("proxy-up".into()).spawn_scoped(scope, || {
+            let mut parser = Parser::default();
+            let send = through_hook(&connection, hook, Direction::Requests, |bytes| {
+                // Counted before it is sent, so the count is right when the reply arrives.
+                parser.feed(bytes, |method, path| board.requests.add(method, path));
+                send_up(board, &connection, bytes)
             });
-            upward.join().ok();
+            copy(board, &connection, &connection.client, &connection.server, send);
+        });
+        if upward.is_err() {
+            return connection.kill();
         }
-        Err(_) => connection.kill(),
-    }
+        let send = through_hook(&connection, hook, Direction::Replies, |bytes| send_down(board, &connection, bytes));
+        copy(board, &connection, &connection.server, &connection.client, send);
+    });
     board.change(|routing| {
         routing.connections.remove(&connection.id);
     });
 }
 
 /// Connects to the server and registers the connection, unless the proxy is rejecting it.
-fn open(board: &Switchboard, client: TcpStream, tag: Option<usize>) -> Option<Arc<Connection>> {
+fn open(board: &Switchboard, client: TcpStream, tag: Option<usize>, hook: &dyn Hook) -> Option<Arc<Connection>> {
     let is_denied = |routing: &Routing| tag.map_or(!routing.denied.is_empty(), |tag| routing.denied.contains(&tag));
     let unwanted = |routing: &Routing| routing.refusing || routing.ended || is_denied(routing);
     if unwanted(&lock(&board.routing)) {
         refuse(client);
         return None;
     }
-    let target = *super::lock(&board.target);
+    let mut target = *lock(&board.target);
+    if let Some(port) = hook.target() {
+        target.set_port(port);
+    }
     let Ok(server) = TcpStream::connect_timeout(&target, CONNECT) else {
         refuse(client);
         return None;
@@ -67,6 +75,40 @@ fn open(board: &Switchboard, client: TcpStream, tag: Option<usize>) -> Option<Ar
     }
     routing.connections.insert(id, Arc::clone(&connection));
     Some(connection)
+}
+
+/// Returns a function that joins chunks into messages, shows each one to the hook, and gives the result to `send`.
+fn through_hook(
+    connection: &Connection,
+    hook: &dyn Hook,
+    direction: Direction,
+    mut send: impl FnMut(&[u8]) -> Result<(), Over>,
+) -> impl FnMut(&[u8]) -> Result<(), Over> {
+    let mut received = Vec::new();
+    move |chunk| {
+        received.extend_from_slice(chunk);
+        while !received.is_empty() && !connection.is_closed() {
+            let length = match direction {
+                Direction::Requests => hook.request_length(&received),
+                Direction::Replies => hook.reply_length(&received),
+            };
+            let Some(length) = length.filter(|length| *length <= received.len()) else { break };
+            let rest = received.split_off(length);
+            let message = std::mem::replace(&mut received, rest);
+            let verdict = match direction {
+                Direction::Requests => hook.request(message),
+                Direction::Replies => hook.reply(message),
+            };
+            match verdict {
+                Verdict::Forward(bytes) => send(&bytes)?,
+                Verdict::Close(answer) => {
+                    write(connection, &connection.client, &answer)?;
+                    connection.close();
+                }
+            }
+        }
+        Ok(())
+    }
 }
 
 /// Reads from one end until it closes and gives the pieces to `send`, then closes the other end in an orderly way.
@@ -103,10 +145,12 @@ fn copy(
     }
 }
 
-/// Waits as long as the connection is stalled, then for the delay.
+/// Waits as long as the connection is stalled or lost, then for the delay.
 fn hold(board: &Switchboard, connection: &Connection) -> Result<(), Over> {
     let routing = lock(&board.routing);
-    let waited = board.changed.wait_while(routing, |routing| routing.rules.stalled && !connection.is_dead());
+    let waited = board
+        .changed
+        .wait_while(routing, |routing| (routing.rules.stalled || connection.is_lost()) && !connection.is_dead());
     let delay = waited.unwrap_or_else(PoisonError::into_inner).rules.delay;
     pass(board, connection, delay)
 }

@@ -3,11 +3,14 @@
 mod acceptor;
 mod connection;
 mod copy;
+mod hook;
 mod requests;
 mod rules;
 
 use crate::wait::{self, lock};
 use connection::Connection;
+use hook::Transparent;
+pub use hook::{Hook, Verdict};
 use requests::Requests;
 use rules::Rules;
 use std::collections::{HashMap, HashSet};
@@ -24,6 +27,9 @@ const REBIND: Duration = Duration::from_secs(10);
 /// Returns the member that a connection comes from, by the addresses of its source and its destination.
 type Whose = Box<dyn Fn(SocketAddr, SocketAddr) -> Option<usize> + Send + Sync>;
 
+/// Makes the hook of a new connection.
+type NewHook = Box<dyn FnMut() -> Box<dyn Hook> + Send>;
+
 /// Listens on a free loopback port and forwards every connection to a server, until a fault is switched on.
 ///
 /// Each fault applies to present and future connections, in addition to the other faults, and lasts until
@@ -36,7 +42,7 @@ pub struct Proxy {
 
 /// What the threads share. `routing` is the only lock that is held while another is taken.
 pub(super) struct Switchboard {
-    port: u16,
+    address: SocketAddr,
     target: Mutex<SocketAddr>,
     whose: Whose,
     routing: Mutex<Routing>,
@@ -72,19 +78,36 @@ impl Proxy {
         Self::start_reporting(target, Box::new(|_, _| None))
     }
 
+    /// Like [`start`](Self::start), but passes the messages of each connection through its own [`Hook`]. The proxy calls
+    /// `new_hook` in the order in which it accepts the connections.
+    ///
+    /// # Errors
+    /// If there is no free port, or no thread can be started.
+    pub fn with_hook<H: Hook>(target: u16, mut new_hook: impl FnMut() -> H + Send + 'static) -> io::Result<Self> {
+        Self::start_with(
+            acceptor::bind_somewhere()?,
+            target,
+            Box::new(|_, _| None),
+            Box::new(move || Box::new(new_hook())),
+        )
+    }
+
     /// Like [`start`](Self::start), but `whose` tags each accepted connection for [`deny`](Self::deny).
     pub(crate) fn start_reporting(target: u16, whose: Whose) -> io::Result<Self> {
-        Self::start_with(acceptor::bind_somewhere()?, target, whose)
+        Self::start_with(acceptor::bind_somewhere()?, target, whose, Box::new(|| Box::new(Transparent)))
     }
 
-    /// Like [`start`](Self::start), but listens on `port`.
-    pub(crate) fn start_at(port: u16, target: u16) -> io::Result<Self> {
-        Self::start_with(acceptor::bind(port)?, target, Box::new(|_, _| None))
+    /// Like [`start`](Self::start), but listens on `address`.
+    ///
+    /// # Errors
+    /// If the address is taken, or no thread can be started.
+    pub fn start_at(address: SocketAddr, target: u16) -> io::Result<Self> {
+        Self::start_with(TcpListener::bind(address)?, target, Box::new(|_, _| None), Box::new(|| Box::new(Transparent)))
     }
 
-    fn start_with(listener: TcpListener, target: u16, whose: Whose) -> io::Result<Self> {
+    fn start_with(listener: TcpListener, target: u16, whose: Whose, new_hook: NewHook) -> io::Result<Self> {
         let board = Arc::new(Switchboard {
-            port: listener.local_addr()?.port(),
+            address: listener.local_addr()?,
             target: Mutex::new(SocketAddr::from((Ipv4Addr::LOCALHOST, target))),
             whose,
             routing: Mutex::new(Routing { listening: true, ..Routing::default() }),
@@ -92,14 +115,20 @@ impl Proxy {
             count: Count::default(),
             requests: Requests::default(),
         });
-        let acceptor = acceptor::start(Arc::clone(&board), listener)?;
+        let acceptor = acceptor::start(Arc::clone(&board), listener, new_hook)?;
         Ok(Self { board, acceptor: Some(acceptor) })
     }
 
     /// The port it listens on.
     #[must_use]
     pub fn port(&self) -> u16 {
-        self.board.port
+        self.board.address.port()
+    }
+
+    /// Returns the address that it listens on, such as `127.0.0.1:10001`.
+    #[must_use]
+    pub fn endpoint(&self) -> String {
+        self.board.address.to_string()
     }
 
     /// Forwards new connections to another port of 127.0.0.1, and resets the open ones.
@@ -122,6 +151,17 @@ impl Proxy {
     /// Accepts new connections and keeps existing ones open, but forwards nothing, not even a close.
     pub fn stall(&self) {
         self.board.change(|routing| routing.rules.stalled = true);
+    }
+
+    /// Stalls the open connections permanently, as a firewall does that has forgotten them. New connections work, even
+    /// after a [`stall`](Self::stall). [`heal`](Self::heal) doesn't revive the lost connections.
+    pub fn lose_connections(&self) {
+        self.board.change(|routing| {
+            for connection in routing.connections.values() {
+                connection.lose();
+            }
+            routing.rules.stalled = false;
+        });
     }
 
     /// Delays each chunk (at most 16 KiB) by `by`. Chunks are forwarded sequentially, so the delays add up.
@@ -259,7 +299,7 @@ impl Switchboard {
 
     /// Wakes the acceptor with a connection: it checks the state after each one.
     fn wake_acceptor(&self) {
-        TcpStream::connect((Ipv4Addr::LOCALHOST, self.port)).ok();
+        TcpStream::connect(self.address).ok();
     }
 
     fn until_listening(&self, wanted: bool) -> io::Result<()> {
@@ -269,14 +309,19 @@ impl Switchboard {
         drop(routing);
         match timeout.timed_out() {
             false => Ok(()),
-            true => Err(wait::timed_out(format!("the proxy's port {} did not open or close in time", self.port))),
+            true => {
+                Err(wait::timed_out(format!("the proxy's port {} did not open or close in time", self.address.port())))
+            }
         }
     }
 }
 
 impl std::fmt::Debug for Switchboard {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Switchboard").field("port", &self.port).field("target", &self.target).finish_non_exhaustive()
+        f.debug_struct("Switchboard")
+            .field("address", &self.address)
+            .field("target", &self.target)
+            .finish_non_exhaustive()
     }
 }
 

@@ -1,6 +1,6 @@
 //! Tests each of the proxy's faults and counters, using an echo server.
 
-use kvdb_servers::Proxy;
+use kvdb_servers::{Hook, Proxy, Verdict};
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream};
 use std::sync::Arc;
@@ -215,4 +215,57 @@ fn http_requests_are_counted() {
 fn a_server_that_is_not_there_shows_as_a_reset() {
     let proxy = Proxy::start(kvdb_servers::ports::free(1).unwrap()[0]).unwrap();
     assert_eq!(read_error(&connect(&proxy)), ErrorKind::ConnectionReset);
+}
+
+/// Capitalizes each line of a request, answers `quit` itself, and drops replies that begin with `#`.
+struct Lines;
+
+impl Hook for Lines {
+    fn request_length(&self, received: &[u8]) -> Option<usize> {
+        Some(received.iter().position(|byte| *byte == b'\n')? + 1)
+    }
+
+    fn reply_length(&self, received: &[u8]) -> Option<usize> {
+        self.request_length(received)
+    }
+
+    fn request(&self, line: Vec<u8>) -> Verdict {
+        if line == b"quit\n" { Verdict::Close(b"bye\n".to_vec()) } else { Verdict::Forward(line.to_ascii_uppercase()) }
+    }
+
+    fn reply(&self, line: Vec<u8>) -> Verdict {
+        Verdict::Forward(if line.starts_with(b"#") { Vec::new() } else { line })
+    }
+}
+
+#[test]
+fn a_hook_changes_drops_and_answers_whole_messages() {
+    let server = echo();
+    let proxy = Proxy::with_hook(server.port, || Lines).unwrap();
+    let mut stream = connect(&proxy);
+    stream.write_all(b"#one\ntwo\nqu").unwrap();
+    let mut reply = [0; 4];
+    stream.read_exact(&mut reply).unwrap();
+    assert_eq!(&reply, b"TWO\n");
+
+    stream.write_all(b"it\nthree\n").unwrap();
+    assert_eq!(std::io::read_to_string(stream).unwrap(), "bye\n");
+    until_blocking("the connection has ended", || proxy.open() == 0);
+    assert_eq!(server.received.load(Ordering::SeqCst), 9);
+}
+
+#[test]
+fn a_lost_connection_stays_silent_while_new_ones_work() {
+    let server = echo();
+    let proxy = Proxy::start(server.port).unwrap();
+    let mut lost = connect(&proxy);
+    echoed(&lost, b"a");
+    proxy.stall();
+    proxy.lose_connections();
+    lost.write_all(b"b").unwrap();
+    echoed(&connect(&proxy), b"c");
+    proxy.heal().unwrap();
+    lost.set_read_timeout(Some(SHORT)).unwrap();
+    assert_eq!(read_error(&lost), ErrorKind::WouldBlock);
+    assert_eq!(server.received.load(Ordering::SeqCst), 2);
 }

@@ -4,14 +4,13 @@
 mod slow_replies;
 
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use kvdb_core::{AdminRequest, CallOptions, Handle, Kvdb, KvdbExt, Options};
 use kvdb_recipes::Election;
-use kvdb_servers::{Etcd, EtcdSetup, Member, Tls};
-use tokio::net::{TcpListener, TcpStream};
+use kvdb_servers::{Etcd, EtcdSetup, Hook, Member, Proxy, Tls};
 use tokio::time::{sleep, timeout};
 
 use crate::helpers::{LIMIT, next_value, nodes, open, start, text, until};
@@ -37,6 +36,7 @@ struct Cluster {
     etcd: Etcd,
     sick: usize,
     options: Options,
+    balancers: Mutex<Vec<Proxy>>,
 }
 
 impl Cluster {
@@ -54,7 +54,7 @@ impl Cluster {
         let etcd = start(setup.peer_proxy());
         let sick = (etcd.leader().unwrap() + 1) % 3;
         let options = etcd.certs().iter().fold(Options::new(), |all, certs| all.set("ca_file", text(certs.ca())));
-        Self { etcd, sick, options }
+        Self { etcd, sick, options, balancers: Mutex::default() }
     }
 
     /// Returns the members from the sick one on.
@@ -64,21 +64,17 @@ impl Cluster {
 
     /// Opens a handle that is connected to the sick member.
     async fn open(&self, naming: Naming, options: Options) -> Handle {
-        let address = |offset| SocketAddr::from(([127, 0, 0, 1], self.member(offset).port()));
         let endpoint = match naming {
-            Naming::EachMember => address(0).to_string(),
+            Naming::EachMember => format!("127.0.0.1:{}", self.member(0).port()),
             Naming::OneName => {
                 // Addresses of its own, so that this handle gains nothing from what another one has found.
-                let mut addresses = Vec::new();
-                for offset in 0..3 {
-                    addresses.push(balancer(vec![address(offset)]).await);
-                }
+                let addresses = Vec::from_iter((0..3).map(|offset| self.balancer(&[offset])));
                 let port = addresses[0].port();
                 kvdb_net::set_addresses("localhost", port, addresses);
                 format!("localhost:{port}")
             }
             // The second connection is unlucky, too.
-            Naming::Balancer => balancer([0, 0, 1, 2].map(address).into()).await.to_string(),
+            Naming::Balancer => self.balancer(&[0, 0, 1, 2]).to_string(),
         };
         let kv = open(&[endpoint], options).await.unwrap();
         kv.put("k", "old").await.unwrap();
@@ -86,6 +82,16 @@ impl Cluster {
             kv.admin_opts(AdminRequest::SetEndpoints(self.etcd.endpoints()), CallOptions::default()).await.unwrap();
         }
         kv
+    }
+
+    /// Starts a TCP balancer that passes connections to these members in turn.
+    fn balancer(&self, offsets: &[usize]) -> SocketAddr {
+        let ports = Vec::from_iter(offsets.iter().map(|&offset| self.member(offset).port()));
+        let mut turns = ports.clone().into_iter().cycle();
+        let proxy = Proxy::with_hook(ports[0], move || Turn(turns.next().unwrap())).unwrap();
+        let address = SocketAddr::from(([127, 0, 0, 1], proxy.port()));
+        self.balancers.lock().unwrap().push(proxy);
+        address
     }
 
     async fn open_each(&self, options: &Options) -> Vec<Handle> {
@@ -102,21 +108,13 @@ impl Cluster {
     }
 }
 
-/// Starts a TCP balancer that passes connections to `targets` in turn.
-async fn balancer(targets: Vec<SocketAddr>) -> SocketAddr {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap();
-    tokio::spawn(async move {
-        for target in targets.into_iter().cycle() {
-            let mut client = listener.accept().await.unwrap().0;
-            tokio::spawn(async move {
-                let mut member = TcpStream::connect(target).await?;
-                client.set_nodelay(true).and(member.set_nodelay(true))?;
-                tokio::io::copy_bidirectional(&mut client, &mut member).await
-            });
-        }
-    });
-    address
+/// The port to which a balancer passes one connection.
+struct Turn(u16);
+
+impl Hook for Turn {
+    fn target(&self) -> Option<u16> {
+        Some(self.0)
+    }
 }
 
 /// Asserts that locks, leaders and watches outlive a fault, and that reads and writes work afterwards.
