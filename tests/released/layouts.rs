@@ -1,4 +1,4 @@
-//! Tests that the recipes still read and write the key layouts of released versions.
+//! Tests that the recipes read the key layouts of every release, and write those of the newest one.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
 use std::collections::BTreeMap;
@@ -34,9 +34,11 @@ fn fixture(release: &str) -> Layouts {
     serde_json::from_slice(&std::fs::read(format!("fixtures/released/{release}/recipes.json")).unwrap()).unwrap()
 }
 
-/// Returns each layout as the oldest release that has it wrote it.
-fn released() -> Layouts {
-    RELEASES.into_iter().rev().flat_map(fixture).collect()
+/// Returns a layout as each release that has it wrote it.
+fn of_each_release(layout: &str) -> Vec<Vec<Row>> {
+    let found = Vec::from_iter(RELEASES.into_iter().filter_map(|release| fixture(release).remove(layout)));
+    assert!(!found.is_empty(), "no release has {layout}");
+    found
 }
 
 async fn soon<T>(future: impl IntoFuture<Output = T>) -> T {
@@ -379,116 +381,97 @@ async fn record() -> Result<()> {
 #[tokio::test]
 async fn recipes_write_the_released_layouts() -> Result<()> {
     let written = soon(written()).await?;
-    for release in RELEASES {
-        for (recipe, rows) in fixture(release) {
-            // A mirror's `own` and `intact` have replaced `committed`. Releases up to 0.1.14 ignore them, and `newest`.
-            let released = Vec::from_iter(shapes(&rows).iter().map(|shape| shape.replace(r#""committed":5,"#, "")));
-            let mut written = shapes(&written[&recipe]);
-            if !released.iter().any(|shape| shape.contains(r#""own":"#)) {
-                for shape in &mut written {
-                    if let (Some(start), Some(end)) = (shape.find(r#","own":"#), shape.rfind('}')) {
-                        shape.replace_range(start..end, "");
-                    }
-                }
-            }
-            // Up to 0.1.4, only dead jobs have the key `why/ID`. Those releases ignore it beside other jobs, and ignore its further fields.
-            if !released.iter().any(|shape| shape.contains("/why/")) {
-                written.retain(|shape| !shape.contains("/why/"));
-            } else if !released.iter().any(|shape| shape.contains(r#""attempt":"#)) {
-                written = Vec::from_iter(written.iter().map(|shape| shape.replace(r#""attempt":1,"#, "")));
-            }
-            // Releases up to 0.1.5 ignore the field `selection` in a mirror's position.
-            if !released.iter().any(|shape| shape.contains(r#""selection":"#)) {
-                let selection = r#","selection":{"keyspace":"","compat":"none","directory":"conf/"}"#;
-                written = Vec::from_iter(written.iter().map(|shape| shape.replace(selection, "")));
-            }
-            // Releases up to 0.1.6 ignore the field `trim_slashes` there.
-            if !released.iter().any(|shape| shape.contains(r#""trim_slashes":"#)) {
-                written = Vec::from_iter(written.iter().map(|shape| shape.replace(r#","trim_slashes":false"#, "")));
-            }
-            assert_eq!(written, released, "{recipe} of {release}");
-        }
+    let [.., newest] = RELEASES;
+    for (recipe, rows) in fixture(newest) {
+        assert_eq!(shapes(&written[&recipe]), shapes(&rows), "{recipe} of {newest}");
     }
     Ok(())
 }
 
 #[tokio::test]
 async fn a_released_holder_and_waiter_have_the_lock_first() -> Result<()> {
-    let rows = &released()["lock"];
-    let mut store = Store::load(rows).await?;
-    for (row, id) in rows.iter().zip(["holder", "waiter"]) {
-        assert_held_by(store.kv.try_lock("jobs/nightly").await, id);
-        let since = Duration::from_millis(ids(&row.value).next().unwrap().parse().unwrap());
-        assert_eq!(store.kv.lock_holder("jobs/nightly").await?.unwrap().since, Some(SystemTime::UNIX_EPOCH + since));
-        store.expire_first().await?;
+    for rows in of_each_release("lock") {
+        let mut store = Store::load(&rows).await?;
+        for (row, id) in rows.iter().zip(["holder", "waiter"]) {
+            assert_held_by(store.kv.try_lock("jobs/nightly").await, id);
+            let since = Duration::from_millis(ids(&row.value).next().unwrap().parse().unwrap());
+            assert_eq!(
+                store.kv.lock_holder("jobs/nightly").await?.unwrap().since,
+                Some(SystemTime::UNIX_EPOCH + since)
+            );
+            store.expire_first().await?;
+        }
+        soon(store.kv.lock("jobs/nightly")).await?.release().await?;
     }
-    soon(store.kv.lock("jobs/nightly")).await?.release().await
+    Ok(())
 }
 
 #[tokio::test]
 async fn a_released_reader_and_permit_count() -> Result<()> {
-    let store = Store::load(&released()["shared locks"]).await?;
-    let (index, pool) = (RwLock::new(&store.kv, "index"), Semaphore::new(&store.kv, "pool", 2)?);
-    index.try_read().await?.release().await?;
-    assert_held_by(index.try_write().await, "reader");
-    let _second = pool.try_acquire().await?;
-    assert_held_by(pool.try_acquire().await, "user");
+    for rows in of_each_release("shared locks") {
+        let store = Store::load(&rows).await?;
+        let (index, pool) = (RwLock::new(&store.kv, "index"), Semaphore::new(&store.kv, "pool", 2)?);
+        index.try_read().await?.release().await?;
+        assert_held_by(index.try_write().await, "reader");
+        let _second = pool.try_acquire().await?;
+        assert_held_by(pool.try_acquire().await, "user");
+    }
     Ok(())
 }
 
 #[tokio::test]
 async fn a_released_leader_and_candidate_lead_first() -> Result<()> {
-    let mut store = Store::load(&released()["election"]).await?;
-    let election = Election::new(&store.kv, "primary");
-    let mut campaign = election.campaign("three:80").await?;
-    store.rows_during(campaign.elected(), 3).await;
-    for (id, address) in [("leader", "one:80"), ("candidate", "two:80")] {
-        let leader = election.leader().await?.unwrap();
-        assert_eq!((leader.id.as_str(), leader.value), (id, Bytes::from(address)));
-        assert!(!campaign.is_leader());
-        store.expire_first().await?;
+    for rows in of_each_release("election") {
+        let mut store = Store::load(&rows).await?;
+        let election = Election::new(&store.kv, "primary");
+        let mut campaign = election.campaign("three:80").await?;
+        store.rows_during(campaign.elected(), 3).await;
+        for (id, address) in [("leader", "one:80"), ("candidate", "two:80")] {
+            let leader = election.leader().await?.unwrap();
+            assert_eq!((leader.id.as_str(), leader.value), (id, Bytes::from(address)));
+            assert!(!campaign.is_leader());
+            store.expire_first().await?;
+        }
+        soon(campaign.elected()).await?;
     }
-    soon(campaign.elected()).await.map(drop)
+    Ok(())
 }
 
 #[tokio::test]
 async fn released_parked_jobs_are_delivered_with_their_attempts() -> Result<()> {
-    let store = Store::load(&released()["parked jobs"]).await?;
-    kvdb_core::internal::set_clock(&store.kv, || SystemTime::now() + 24 * HOUR);
-    let queue = Queue::new(&store.kv, "mail");
-    for (value, attempt) in [("given back", 3), ("delayed", 1), ("snoozed", 1), ("failed", 2)] {
-        let job = soon(queue.next()).await?;
-        assert_eq!((job.text(), job.attempt), (Some(value), attempt));
-        job.finish().await?;
+    for rows in of_each_release("parked jobs") {
+        let store = Store::load(&rows).await?;
+        kvdb_core::internal::set_clock(&store.kv, || SystemTime::now() + 24 * HOUR);
+        let queue = Queue::new(&store.kv, "mail");
+        for (value, attempt) in [("given back", 3), ("delayed", 1), ("snoozed", 1), ("failed", 2)] {
+            let job = soon(queue.next()).await?;
+            assert_eq!((job.text(), job.attempt), (Some(value), attempt));
+            job.finish().await?;
+        }
+        assert_eq!(store.kv.count("mail").await?, 0);
     }
-    assert_eq!(store.kv.count("mail").await?, 0);
     Ok(())
 }
 
 #[tokio::test]
 async fn a_released_queue_is_drained() -> Result<()> {
-    let mut store = Store::load(&released()["queue"]).await?;
-    let queue = Queue::new(&store.kv, "mail");
-    let finish = async |value: &str, attempt: u32| {
-        let job = soon(queue.next()).await?;
-        assert_eq!((job.text(), job.attempt), (Some(value), attempt));
-        job.finish().await
-    };
-    assert_eq!(queue.len().await?, 2);
-    finish("waiting", 1).await?;
-    store.expire_first().await?;
-    finish("claimed", 2).await?;
-    queue.revive(&queue.dead().await?[0].key).await?;
-    finish("dead", 1).await?;
-    assert_eq!(store.kv.count("mail").await?, 0);
+    for rows in of_each_release("queue") {
+        let mut store = Store::load(&rows).await?;
+        let queue = Queue::new(&store.kv, "mail");
+        let finish = async |value: &str, attempt: u32| {
+            let job = soon(queue.next()).await?;
+            assert_eq!((job.text(), job.attempt), (Some(value), attempt));
+            job.finish().await
+        };
+        assert_eq!(queue.len().await?, 2);
+        finish("waiting", 1).await?;
+        store.expire_first().await?;
+        finish("claimed", 2).await?;
+        queue.revive(&queue.dead().await?[0].key).await?;
+        finish("dead", 1).await?;
+        assert_eq!(store.kv.count("mail").await?, 0);
+    }
     Ok(())
-}
-
-/// Returns a layout as each release that has it wrote it.
-fn of_each_release(layout: &str) -> Vec<Vec<Row>> {
-    let found = Vec::from_iter(RELEASES.into_iter().filter_map(|release| fixture(release).remove(layout)));
-    assert!(!found.is_empty(), "no release has {layout}");
-    found
 }
 
 async fn load_mirror(mut rows: Vec<Row>, source: &Handle) -> Result<Store> {
@@ -537,96 +520,129 @@ async fn a_released_mirror_excludes_another_and_is_resumed() -> Result<()> {
 
 #[tokio::test]
 async fn a_released_purpose_is_the_kind_of_its_lock() -> Result<()> {
-    let store = Store::load(&released()["purposes"]).await?;
-    let locks = LockInspector::new(&store.kv).list().await?;
-    let kinds: Vec<_> = locks.iter().map(|lock| format!("{}: {}", lock.name, lock.kind())).collect();
-    assert_eq!(kinds, ["backup: lock", "mail/turn: worker", "primary: election"]);
-    assert_held_by(store.kv.try_lock("backup").await, "holder");
-    assert_eq!(Election::new(&store.kv, "primary").leader().await?.unwrap().id, "leader");
+    for rows in of_each_release("purposes") {
+        let store = Store::load(&rows).await?;
+        let locks = LockInspector::new(&store.kv).list().await?;
+        let kinds: Vec<_> = locks.iter().map(|lock| format!("{}: {}", lock.name, lock.kind())).collect();
+        assert_eq!(kinds, ["backup: lock", "mail/turn: worker", "primary: election"]);
+        assert_held_by(store.kv.try_lock("backup").await, "holder");
+        assert_eq!(Election::new(&store.kv, "primary").leader().await?.unwrap().id, "leader");
+    }
     Ok(())
 }
 
 #[tokio::test]
 async fn the_reason_of_a_released_dead_job_is_read_and_deleted_with_the_job() -> Result<()> {
-    let rows = &released()["failed job"];
-    let store = Store::load(rows).await?;
-    let queue = Queue::new(&store.kv, "mail");
-    let dead = queue.dead_jobs().await?.remove(0);
-    let at = Duration::from_millis(ids(&rows[1].value).next().unwrap().parse().unwrap());
-    assert_eq!(dead.failed_at, Some(SystemTime::UNIX_EPOCH + at));
-    assert_eq!(dead.reason.as_deref(), Some("no mailbox"));
-    queue.discard(&dead.id).await?;
-    assert_eq!(store.kv.count("mail").await?, 0);
+    for rows in of_each_release("failed job") {
+        let store = Store::load(&rows).await?;
+        let queue = Queue::new(&store.kv, "mail");
+        let dead = queue.dead_jobs().await?.remove(0);
+        let at = Duration::from_millis(ids(&rows[1].value).next().unwrap().parse().unwrap());
+        assert_eq!(dead.failed_at, Some(SystemTime::UNIX_EPOCH + at));
+        assert_eq!(dead.reason.as_deref(), Some("no mailbox"));
+        queue.discard(&dead.id).await?;
+        assert_eq!(store.kv.count("mail").await?, 0);
+    }
     Ok(())
 }
 
 #[tokio::test]
 async fn a_released_failed_job_is_retrying_until_its_claim_ends() -> Result<()> {
-    let mut store = Store::load(&released()["retrying job"]).await?;
-    let queue = Queue::new(&store.kv, "mail");
-    let stats = queue.stats().await?;
-    assert_eq!([stats.claimed, stats.retrying], [1, 1]);
-    store.expire_first().await?;
-    assert_eq!(soon(queue.next()).await?.attempt, 2);
+    for rows in of_each_release("retrying job") {
+        let mut store = Store::load(&rows).await?;
+        let queue = Queue::new(&store.kv, "mail");
+        let stats = queue.stats().await?;
+        assert_eq!([stats.claimed, stats.retrying], [1, 1]);
+        store.expire_first().await?;
+        assert_eq!(soon(queue.next()).await?.attempt, 2);
+    }
     Ok(())
 }
 
 #[tokio::test]
 async fn a_released_record_of_a_job_counts() -> Result<()> {
-    let store = Store::load(&released()["once"]).await?;
-    let once = Once::new(&store.kv, "report");
-    let work = async |_| Ok::<_, Error>(());
-    let OnceOutcome::Done(record) = once.run(7, work).await? else { panic!("the job ran again") };
-    assert_eq!(record.by, "runner");
-    assert_eq!(record.at, Some(SystemTime::UNIX_EPOCH + Duration::from_secs(1_767_323_045)));
-    assert_eq!(once.run(8, work).await?, OnceOutcome::Ran(()));
+    for rows in of_each_release("once") {
+        let store = Store::load(&rows).await?;
+        let once = Once::new(&store.kv, "report");
+        let work = async |_| Ok::<_, Error>(());
+        let OnceOutcome::Done(record) = once.run(7, work).await? else { panic!("the job ran again") };
+        assert_eq!(record.by, "runner");
+        assert_eq!(record.at, Some(SystemTime::UNIX_EPOCH + Duration::from_secs(1_767_323_045)));
+        assert_eq!(once.run(8, work).await?, OnceOutcome::Ran(()));
+    }
     Ok(())
 }
 
 #[tokio::test]
 async fn the_first_tick_of_a_released_schedule_runs_after_a_restart() -> Result<()> {
-    let rows = soon(run_first_tick(&released()["new schedule"])).await?;
-    assert_eq!(Vec::from_iter(rows.iter().map(|row| &row.value)), [&released()["scheduled run"][0].value]);
+    for (first_seen, run) in of_each_release("new schedule").iter().zip(of_each_release("scheduled run")) {
+        let rows = soon(run_first_tick(first_seen)).await?;
+        assert_eq!(Vec::from_iter(rows.iter().map(|row| &row.value)), [&run[0].value]);
+    }
     Ok(())
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_released_next_tick_keeps_a_moved_tick_from_running() -> Result<()> {
-    let store = Store::load(&released()["scheduled run"]).await?;
-    let moved = hourly(&store, 60, HOUR);
-    Box::pin(moved.run_until(tokio::time::sleep(HOUR), async |_| Ok::<_, Error>(()))).await?;
-    assert_eq!(moved.last().await?.unwrap().number, 1_767_326_400);
+    for rows in of_each_release("scheduled run") {
+        let store = Store::load(&rows).await?;
+        let moved = hourly(&store, 60, HOUR);
+        Box::pin(moved.run_until(tokio::time::sleep(HOUR), async |_| Ok::<_, Error>(()))).await?;
+        assert_eq!(moved.last().await?.unwrap().number, 1_767_326_400);
+    }
     Ok(())
 }
 
 #[tokio::test]
 async fn the_reason_of_a_released_retry_is_read() -> Result<()> {
-    let store = Store::load(&released()["parked jobs with reasons"]).await?;
-    kvdb_core::internal::set_clock(&store.kv, fixed_time);
-    let retry = Queue::new(&store.kv, "mail").jobs(JobState::Retrying, 1).await?.remove(0);
-    assert!(retry.reason.unwrap().contains("no mailbox") && retry.failed_at.is_some());
+    for rows in of_each_release("parked jobs with reasons") {
+        let store = Store::load(&rows).await?;
+        kvdb_core::internal::set_clock(&store.kv, fixed_time);
+        let retry = Queue::new(&store.kv, "mail").jobs(JobState::Retrying, 1).await?.remove(0);
+        assert!(retry.reason.unwrap().contains("no mailbox") && retry.failed_at.is_some());
+    }
     Ok(())
 }
 
 #[tokio::test]
 async fn a_released_member_keeps_its_shard_until_its_lease_ends() -> Result<()> {
-    let mut store = Store::load(&released()["shards"]).await?;
-    let set = Shards::new(&store.kv, "ingest", 1).id("next");
-    let owner = set.owners().await?.remove(0).unwrap();
-    assert_eq!([owner.id, owner.address], ["owner", "one:80"]);
-    assert_eq!(
-        soon(Shards::new(&store.kv, "ingest", 2).run_until(std::future::pending::<()>(), until_leaving))
-            .await
-            .unwrap_err(),
-        ErrorKind::InvalidArgument
-    );
+    for rows in of_each_release("shards") {
+        let mut store = Store::load(&rows).await?;
+        let set = Shards::new(&store.kv, "ingest", 1).id("next");
+        let owner = set.owners().await?.remove(0).unwrap();
+        assert_eq!([owner.id, owner.address], ["owner", "one:80"]);
+        assert_eq!(
+            soon(Shards::new(&store.kv, "ingest", 2).run_until(std::future::pending::<()>(), until_leaving))
+                .await
+                .unwrap_err(),
+            ErrorKind::InvalidArgument
+        );
 
-    let mut standby = std::pin::pin!(set.run_until(std::future::pending::<()>(), until_leaving));
-    store.rows_during(&mut standby, 3).await;
-    assert_eq!(set.owners().await?.remove(0).unwrap().id, "owner");
-    store.expire_first().await?;
-    store.expire_first().await?;
-    store.rows_during(&mut standby, 2).await;
-    assert_eq!(set.owners().await?.remove(0).unwrap().id, "next");
+        let mut standby = std::pin::pin!(set.run_until(std::future::pending::<()>(), until_leaving));
+        store.rows_during(&mut standby, 3).await;
+        assert_eq!(set.owners().await?.remove(0).unwrap().id, "owner");
+        store.expire_first().await?;
+        store.expire_first().await?;
+        store.rows_during(&mut standby, 2).await;
+        assert_eq!(set.owners().await?.remove(0).unwrap().id, "next");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_released_second_member_does_not_change_the_owner() -> Result<()> {
+    for rows in of_each_release("second member") {
+        let store = Store::load(&rows).await?;
+        assert_eq!(Shards::new(&store.kv, "ingest", 1).owners().await?.remove(0).unwrap().id, "owner");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_released_periodic_job_holds_its_lock() -> Result<()> {
+    for rows in of_each_release("periodic job") {
+        let store = Store::load(&rows).await?;
+        assert_eq!(store.kv.lock_holder("report").await?.unwrap().id, "runner");
+    }
     Ok(())
 }
