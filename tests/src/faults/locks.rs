@@ -29,13 +29,13 @@ const HELD: &str = "held";
 /// The lockers of a run.
 pub(crate) struct Lockers {
     tasks: JoinSet<Result<()>>,
-    shared: Arc<Mutex<Shared>>,
+    findings: Arc<Mutex<Findings>>,
     start: Revision,
     kv: Handle,
 }
 
 #[derive(Debug, Default)]
-struct Shared {
+struct Findings {
     tokens: BTreeSet<(&'static str, Revision)>,
     lost: usize,
     written: Vec<(&'static str, Revision, Revision)>,
@@ -67,19 +67,19 @@ impl Lockers {
     /// lost. `kv` is for preparations and checks.
     pub(crate) async fn start(open: &Open, kv: Handle, load: &Arc<Load>, seed: u64) -> Result<Self> {
         let start = settled(|| kv.put(JOB, "0")).await?.modified_index;
-        let shared = Arc::new(Mutex::new(Shared::default()));
+        let findings = Arc::new(Mutex::new(Findings::default()));
         let mut tasks = JoinSet::new();
         for (n, name) in [JOB, JOB, JOB, HELD, HELD].into_iter().enumerate() {
             let locker = Locker {
                 kv: open(DOMAIN).await?,
                 name,
                 load: Arc::clone(load),
-                shared: Arc::clone(&shared),
+                findings: Arc::clone(&findings),
                 rng: StdRng::seed_from_u64(seed.wrapping_add(1000 + n as u64)),
             };
             tasks.spawn(locker.run());
         }
-        Ok(Self { tasks, shared, start, kv })
+        Ok(Self { tasks, findings, start, kv })
     }
 
     /// Waits for the lockers, which end with the load. Checks that they wrote in the order of their tokens.
@@ -88,10 +88,10 @@ impl Lockers {
             let ended = ended.map_err(|join| Error::new(ErrorKind::Internal, "a locker panicked").with_source(join))?;
             ended?;
         }
-        let shared = std::mem::take(&mut *lock(&self.shared));
-        let mut broken = shared.broken;
+        let findings = std::mem::take(&mut *lock(&self.findings));
+        let mut broken = findings.broken;
         for name in [JOB, HELD] {
-            let mut written: Vec<_> = shared.written.iter().filter(|(of, ..)| *of == name).collect();
+            let mut written: Vec<_> = findings.written.iter().filter(|(of, ..)| *of == name).collect();
             written.sort_by_key(|(.., revision)| *revision);
             for pair in written.windows(2).filter(|pair| pair[0].1 > pair[1].1) {
                 broken.push(format!("the holder before wrote after the next one: {pair:?}"));
@@ -101,7 +101,7 @@ impl Lockers {
                 by_history(&self.kv, name, self.start, written, &mut broken).await?;
             }
         }
-        Ok(Locked { handovers: shared.tokens.len(), lost: shared.lost, fenced: shared.written.len(), broken })
+        Ok(Locked { handovers: findings.tokens.len(), lost: findings.lost, fenced: findings.written.len(), broken })
     }
 }
 
@@ -132,15 +132,15 @@ async fn by_history(
     Ok(())
 }
 
-fn lock(shared: &Mutex<Shared>) -> std::sync::MutexGuard<'_, Shared> {
-    shared.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock(findings: &Mutex<Findings>) -> std::sync::MutexGuard<'_, Findings> {
+    findings.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 struct Locker {
     kv: Handle,
     name: &'static str,
     load: Arc<Load>,
-    shared: Arc<Mutex<Shared>>,
+    findings: Arc<Mutex<Findings>>,
     rng: StdRng,
 }
 
@@ -161,7 +161,7 @@ impl Locker {
     async fn hold(&mut self, guard: &LockGuard) {
         let token = guard.fencing_token();
         let writes = if self.name == HELD { usize::MAX } else { self.rng.random_range(1..60) };
-        if !lock(&self.shared).tokens.insert((self.name, token)) {
+        if !lock(&self.findings).tokens.insert((self.name, token)) {
             self.broken(format!("two holders of {} have the token {token}", self.name));
         }
         for _ in 0..writes {
@@ -169,12 +169,12 @@ impl Locker {
                 break;
             }
             match self.kv.put(self.name, token.to_string()).fenced_by(guard).await {
-                Ok(pair) => lock(&self.shared).written.push((self.name, token, pair.modified_index)),
+                Ok(pair) => lock(&self.findings).written.push((self.name, token, pair.modified_index)),
                 Err(error) if *error.kind() == ErrorKind::LockLost => {
                     if tokio::time::timeout(REPORT_WITHIN, guard.lost()).await.is_err() {
                         self.broken(format!("{} was lost with token {token}, and lost() did not say so", self.name));
                     }
-                    lock(&self.shared).lost += 1;
+                    lock(&self.findings).lost += 1;
                     return;
                 }
                 Err(error) if is_outage(&error) => {}
@@ -188,6 +188,6 @@ impl Locker {
     }
 
     fn broken(&self, what: String) {
-        lock(&self.shared).broken.push(what);
+        lock(&self.findings).broken.push(what);
     }
 }

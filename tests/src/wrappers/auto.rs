@@ -15,7 +15,7 @@ use super::On;
 
 /// The present state of the store.
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum State {
+enum Health {
     Up,
     NoQuorum,
     Away,
@@ -24,12 +24,12 @@ enum State {
 
 #[derive(Clone, Debug)]
 struct Network {
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<Health>>,
     asked: Arc<AtomicUsize>,
 }
 
 impl Network {
-    fn set(&self, state: State) {
+    fn set(&self, state: Health) {
         *self.state.lock().unwrap() = state;
     }
 
@@ -48,15 +48,15 @@ async fn open(on: &On) -> Proof<(Handle, Network)> {
 }
 
 async fn open_with(on: &On, unreachable: Duration) -> Proof<(Handle, Network)> {
-    let network = Network { state: Arc::new(Mutex::new(State::Up)), asked: Arc::default() };
+    let network = Network { state: Arc::new(Mutex::new(Health::Up)), asked: Arc::default() };
     let seen = network.clone();
     let plan = move |_: &Call| {
         seen.asked.fetch_add(1, Ordering::SeqCst);
         match *seen.state.lock().unwrap() {
-            State::Up => Fault::None,
-            State::NoQuorum => Fault::Refuse(Error::new(ErrorKind::NoQuorum, "no leader")),
-            State::Away => Fault::Refuse(Error::new(ErrorKind::Unavailable, "no route")),
-            State::Silent => Fault::Stall,
+            Health::Up => Fault::None,
+            Health::NoQuorum => Fault::Refuse(Error::new(ErrorKind::NoQuorum, "no leader")),
+            Health::Away => Fault::Refuse(Error::new(ErrorKind::Unavailable, "no route")),
+            Health::Silent => Fault::Stall,
         }
     };
     let kv = on.over(Options::new().timeout(Duration::from_millis(150)), plan).await?;
@@ -68,7 +68,7 @@ async fn open_with(on: &On, unreachable: Duration) -> Proof<(Handle, Network)> {
 
 /// Checks that the wrapper refuses calls without a request to the store. Only its probes send requests.
 async fn refused(kv: &Handle, network: &Network) -> Proof {
-    network.set(State::Silent);
+    network.set(Health::Silent);
     let error = expect_kind(soon("a refused call", kv.put("k", "refused").into_future()).await?, &ErrorKind::NoQuorum)?;
     ensure!(error.to_string().contains("no-quorum"), "the store itself replied: {error}");
     let (before, began) = (network.asked(), Instant::now());
@@ -85,7 +85,7 @@ async fn refused(kv: &Handle, network: &Network) -> Proof {
 
 /// Checks that the wrapper lets calls pass again when the store is back.
 async fn recovers(kv: &Handle, network: &Network) -> Proof {
-    network.set(State::Up);
+    network.set(Health::Up);
     eventually("the wrapper is down again", async || Ok(kv.get("k").timeout(LONG).await.is_ok())).await?;
     kv.put("k", "back").timeout(LONG).await?;
     ensure_eq!(kv.get("k").timeout(LONG).await?.map(|pair| pair.value), Some("back".into()));
@@ -98,7 +98,7 @@ pub(super) async fn lost_quorum(on: On) -> Proof {
     let (kv, network) = open_with(&on, LONG).await?;
     kv.put("k", "1").timeout(LONG).await?;
     for round in 0..3 {
-        network.set(State::NoQuorum);
+        network.set(Health::NoQuorum);
         // The first call returns the store's error. After that the wrapper refuses calls.
         let first = expect_kind(soon("the first call", kv.get("k").into_future()).await?, &ErrorKind::NoQuorum)?;
         ensure!(first.to_string().contains("no leader"), "round {round}: {first}");
@@ -119,7 +119,7 @@ pub(super) async fn lost_quorum(on: On) -> Proof {
 
 pub(super) async fn out_of_reach(on: On) -> Proof {
     let (kv, network) = open(&on).await?;
-    for state in [State::Away, State::Silent] {
+    for state in [Health::Away, Health::Silent] {
         network.set(state);
         let began = Instant::now();
         let raised = loop {
@@ -141,14 +141,14 @@ pub(super) async fn out_of_reach(on: On) -> Proof {
 pub(super) async fn reply_in_between(on: On) -> Proof {
     let (kv, network) = open(&on).await?;
     let unavailable = |kind: &ErrorKind| matches!(kind, ErrorKind::Unavailable | ErrorKind::Timeout);
-    network.set(State::Away);
+    network.set(Health::Away);
     expect_error(kv.get("k").await, "Unavailable", unavailable)?;
-    network.set(State::Up);
+    network.set(Health::Up);
     // Any reply of the store counts, also an error.
     expect_kind(kv.update("absent", "1").timeout(LONG).await, &ErrorKind::NotFound)?;
     // This test is about time. It sleeps longer than the wrapper waits before it refuses calls.
     tokio::time::sleep(UNREACHABLE).await;
-    network.set(State::Away);
+    network.set(Health::Away);
     expect_error(kv.get("k").await, "Unavailable", unavailable)?;
     expect_error(kv.get("k").await, "Unavailable", unavailable)?;
     Ok(())
@@ -169,10 +169,10 @@ pub(super) async fn stays_down(on: On) -> Proof {
     tokio::time::sleep(Duration::from_millis(200)).await;
     ensure_eq!(network.asked(), asked, "what an idle handle asked of the store");
     // If the wrapper is removed while it refuses calls, it refuses nothing and sends no probes any more.
-    network.set(State::NoQuorum);
+    network.set(Health::NoQuorum);
     expect_kind(kv.get("k").await, &ErrorKind::NoQuorum)?;
     kv.remove_wrapper("no-quorum")?;
-    network.set(State::Up);
+    network.set(Health::Up);
     kv.put("k", "1").timeout(LONG).await?;
     kv.close().await?;
     Ok(())
@@ -182,7 +182,7 @@ pub(super) async fn stays_down(on: On) -> Proof {
 /// not count.
 pub(super) async fn only_what_was_asked(on: On) -> Proof {
     let (kv, network) = open(&on).await?;
-    network.set(State::Away);
+    network.set(Health::Away);
     let began = Instant::now();
     let up = |error: &Error| *error.kind() == ErrorKind::NoQuorum;
     while !up(&expect_error(kv.get("a/_kvdb/b").await, "a failure", |_| true)?) {
@@ -197,25 +197,25 @@ pub(super) async fn only_what_was_asked(on: On) -> Proof {
 /// Calls that began before the wrapper refused others, and end meanwhile, do not count later.
 pub(super) async fn forgets_the_outage(on: On) -> Proof {
     let (kv, network) = open(&on).await?;
-    network.set(State::Silent);
+    network.set(Health::Silent);
     let under_way = {
         let kv = kv.clone();
         tokio::spawn(async move { kv.get("k").await })
     };
     let asked = network.asked();
     eventually("the call is under way", async || Ok(network.asked() > asked)).await?;
-    network.set(State::NoQuorum);
+    network.set(Health::NoQuorum);
     expect_kind(kv.get("k").await, &ErrorKind::NoQuorum)?;
     refused(&kv, &network).await?;
     expect_kind(soon("the call that was under way", under_way).await??, &ErrorKind::Timeout)?;
-    network.set(State::Up);
+    network.set(Health::Up);
     eventually("the wrapper is down again", async || {
         Ok(!kv.put("a/_kvdb/b", "1").await.is_err_and(|error| *error.kind() == ErrorKind::NoQuorum))
     })
     .await?;
     // This test is about time. It sleeps longer than the wrapper waits before it refuses calls.
     tokio::time::sleep(UNREACHABLE).await;
-    network.set(State::Away);
+    network.set(Health::Away);
     let error = expect_error(kv.get("k").await, "one failure", |_| true)?;
     ensure!(*error.kind() != ErrorKind::NoQuorum, "{error}");
     expect_kind(kv.put("a/_kvdb/b", "1").await, &ErrorKind::InvalidArgument)?;
@@ -224,7 +224,7 @@ pub(super) async fn forgets_the_outage(on: On) -> Proof {
 
 pub(super) async fn unfinished_call(on: On) -> Proof {
     let (kv, network) = open(&on).await?;
-    network.set(State::Silent);
+    network.set(Health::Silent);
     let began = Instant::now();
     eventually("calls are refused", async || {
         let dropped = tokio::time::timeout(Duration::from_millis(10), kv.get("k").timeout(LONG)).await;

@@ -24,7 +24,7 @@ const SEEN: usize = 20;
 
 /// The state that the tasks share with the one that changes the wrappers.
 #[derive(Debug, Default)]
-struct Shared {
+struct Progress {
     /// Odd from before no-quorum is added until after it was removed.
     epoch: AtomicUsize,
     stop: AtomicBool,
@@ -33,22 +33,22 @@ struct Shared {
 }
 
 /// One task, which writes rising numbers to its key. Every write returns, and was applied exactly if it returned Ok.
-async fn calls(kv: Handle, task: usize, shared: Arc<Shared>) -> Proof<usize> {
+async fn calls(kv: Handle, task: usize, progress: Arc<Progress>) -> Proof<usize> {
     let key = format!("task/{task}");
     let (mut applied, mut made) = (0, 0);
     for n in 1u64.. {
-        if shared.stop.load(Ordering::SeqCst) {
+        if progress.stop.load(Ordering::SeqCst) {
             break;
         }
-        let before = shared.epoch.load(Ordering::SeqCst);
+        let before = progress.epoch.load(Ordering::SeqCst);
         let (put, read) = (kv.put_value(&key, &n).await, kv.get_value::<u64>(&key).await);
         made += 2;
-        let quiet = before.is_multiple_of(2) && shared.epoch.load(Ordering::SeqCst) == before;
+        let quiet = before.is_multiple_of(2) && progress.epoch.load(Ordering::SeqCst) == before;
         for (call, error) in [("put", put.as_ref().err()), ("get", read.as_ref().err())] {
             match error {
-                None => shared.replied.fetch_add(1, Ordering::SeqCst),
+                None => progress.replied.fetch_add(1, Ordering::SeqCst),
                 Some(error) if *error.kind() == ErrorKind::NoQuorum && !quiet => {
-                    shared.refused.fetch_add(1, Ordering::SeqCst)
+                    progress.refused.fetch_add(1, Ordering::SeqCst)
                 }
                 Some(error) => {
                     return Err(Failure::new(format_args!("{call} number {n}, wrapper off {quiet}: {error}")));
@@ -70,15 +70,15 @@ async fn calls(kv: Handle, task: usize, shared: Arc<Shared>) -> Proof<usize> {
 }
 
 /// Adds and removes wrappers, at least until the lock was kept alive once meanwhile.
-async fn change(kv: &Handle, lock: &LockGuard, shared: &Shared) -> Proof<usize> {
+async fn change(kv: &Handle, lock: &LockGuard, progress: &Progress) -> Proof<usize> {
     let (one, other) = (kv.clone(), kv.clone());
     let (began, until, mut changes) = (Instant::now(), lock.valid_until(), 0);
     while lock.valid_until() == until || changes < FEW_CHANGES || changes < CHANGES && began.elapsed() < ENOUGH {
-        shared.epoch.fetch_add(1, Ordering::SeqCst);
+        progress.epoch.fetch_add(1, Ordering::SeqCst);
         one.add_wrapper("no-quorum", &Options::new())?;
         expect_kind(other.get("probe").await, &ErrorKind::NoQuorum)?;
         if changes < SEEN {
-            let refused = || async { Ok(shared.refused.load(Ordering::SeqCst) > changes) };
+            let refused = || async { Ok(progress.refused.load(Ordering::SeqCst) > changes) };
             eventually("a call of the tasks is refused", refused).await?;
         }
         if changes % 3 == 0 {
@@ -88,7 +88,7 @@ async fn change(kv: &Handle, lock: &LockGuard, shared: &Shared) -> Proof<usize> 
         }
         tokio::task::yield_now().await;
         other.remove_wrapper("no-quorum")?;
-        shared.epoch.fetch_add(1, Ordering::SeqCst);
+        progress.epoch.fetch_add(1, Ordering::SeqCst);
         // The next call has no wrapper any more, through any clone.
         one.get("probe").await?;
         other.put("probe", "1").await?;
@@ -143,10 +143,10 @@ async fn under_traffic(on: On) -> Proof {
     let token = lock.fencing_token();
     kv.wrap(Arc::new(Extra))?;
     kv.add_wrapper("log", &Options::new().set("log_path", path.display()))?;
-    let shared = Arc::<Shared>::default();
-    let tasks: Vec<_> = (0..TASKS).map(|task| tokio::spawn(calls(kv.clone(), task, Arc::clone(&shared)))).collect();
-    let changes = change(&kv, &lock, &shared).await;
-    shared.stop.store(true, Ordering::SeqCst);
+    let progress = Arc::<Progress>::default();
+    let tasks: Vec<_> = (0..TASKS).map(|task| tokio::spawn(calls(kv.clone(), task, Arc::clone(&progress)))).collect();
+    let changes = change(&kv, &lock, &progress).await;
+    progress.stop.store(true, Ordering::SeqCst);
     let changes = changes?;
     let mut made = 0;
     for task in tasks {
@@ -161,7 +161,7 @@ async fn under_traffic(on: On) -> Proof {
     ensure!(kv.txn().when(lock.fence()).await?.succeeded, "the lock's fence does not hold");
     ensure_eq!(fatal.load(Ordering::SeqCst), 0, "calls of the fatal callback");
     lock.release().await?;
-    let (replied, refused) = (shared.replied.load(Ordering::SeqCst), shared.refused.load(Ordering::SeqCst));
+    let (replied, refused) = (progress.replied.load(Ordering::SeqCst), progress.refused.load(Ordering::SeqCst));
     ensure_eq!(replied + refused, made, "calls that have returned");
     ensure!(replied > 100 && refused >= SEEN, "{replied} calls succeeded and {refused} refused prove little");
     // The log was on all the time: it has a line for each call of the tasks, of the one that changed the wrappers, and

@@ -16,10 +16,10 @@ use kvdb_test_helpers::with;
 
 /// A disk in memory that outlives the store on it and fails on demand.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Disk(Arc<Shared>);
+pub(crate) struct Disk(Arc<Drive>);
 
 #[derive(Debug, Default)]
-struct Shared {
+struct Drive {
     bytes: Mutex<Vec<u8>>,
     full: AtomicBool,
     no_sync: AtomicBool,
@@ -38,7 +38,7 @@ enum Stall {
     Inside,
 }
 
-impl Shared {
+impl Drive {
     fn set(&self, stall: Stall) {
         *self.stalls.lock().unwrap() = stall;
         self.changed.notify_all();
@@ -63,7 +63,7 @@ impl Shared {
 
 impl Disk {
     pub(crate) fn with(image: Vec<u8>) -> Self {
-        Self(Arc::new(Shared { bytes: Mutex::new(image), ..Shared::default() }))
+        Self(Arc::new(Drive { bytes: Mutex::new(image), ..Drive::default() }))
     }
 
     pub(crate) fn image(&self) -> Vec<u8> {
@@ -114,7 +114,7 @@ impl StorageBackend for Disk {
 
 impl Storage for Disk {}
 
-async fn poisons(break_it: impl Fn(&Shared, bool), expected: ErrorKind) {
+async fn poisons(break_it: impl Fn(&Drive, bool), expected: ErrorKind) {
     let disk = Disk::default();
     let store = disk.open().await.unwrap();
     write(&store, vec![put("a", "acknowledged")]).await;

@@ -26,7 +26,7 @@ pub(crate) enum Mode {
 
 /// A request to hold something. Make it before the call.
 #[derive(Clone, Debug)]
-pub(crate) struct Request {
+pub(crate) struct HoldRequest {
     pub(crate) name: String,
     pub(crate) mode: Mode,
     pub(crate) at: Instant,
@@ -36,7 +36,7 @@ pub(crate) struct Request {
     pub(crate) has_recovery: bool,
 }
 
-impl Request {
+impl HoldRequest {
     pub(crate) fn lock(client: &Client, name: &str, mode: Mode) -> Self {
         Self { has_delay: client.ledger.backend.extras().lock_delay.is_some(), mode, ..Self::job(client, name) }
     }
@@ -55,7 +55,7 @@ impl Request {
 
 #[derive(Debug)]
 pub(crate) struct Holder {
-    request: Request,
+    request: HoldRequest,
     client: &'static str,
     token: Revision,
     /// The revision of the last key that makes it the holder.
@@ -101,7 +101,7 @@ impl Holder {
         if self.is_unprotected(damage) {
             return;
         }
-        let Self { token, request: Request { name, mode, .. }, .. } = self;
+        let Self { token, request: HoldRequest { name, mode, .. }, .. } = self;
         let mut beside = Vec::new();
         for other in others.iter().filter(|other| other.since.is_some() && !other.is_unprotected(damage)) {
             if other.until > Instant::now() {
@@ -224,7 +224,7 @@ pub(crate) struct Holding<'a> {
 }
 
 impl<'a> Holding<'a> {
-    pub(crate) fn new(client: &'a Client, request: Request, token: Revision) -> Self {
+    pub(crate) fn new(client: &'a Client, request: HoldRequest, token: Revision) -> Self {
         let name = request.name.clone();
         client.note(format_args!("got `{name}` with {token}, {:?}", request.mode));
         let mut all = client.ledger.holders.borrow_mut();
@@ -243,7 +243,7 @@ impl<'a> Holding<'a> {
     }
 
     /// For work that the engine has to stop before another one can hold.
-    pub(crate) fn until_dropped(client: &'a Client, request: Request, token: Revision) -> Self {
+    pub(crate) fn until_dropped(client: &'a Client, request: HoldRequest, token: Revision) -> Self {
         let mut holding = Self::new(client, request, token);
         holding.is_open = true;
         holding.promise(Instant::now() + FOREVER);

@@ -9,7 +9,7 @@ use kvdb_recipes::{Membership, OnConflict, PersistentLease, PersistentLeaseOptio
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::destructive_faults::Stamp;
-use crate::holders::{Holding, Request};
+use crate::holders::{HoldRequest, Holding};
 use crate::ledger::{Ledger, Phase};
 use crate::workloads::{CLIENTS, Client, Kind, ROUND_TRIPS, Subject, Task, delete, impatiently, one_in, up_to};
 
@@ -77,7 +77,7 @@ async fn persistent_lease(client: &Client) -> Result<()> {
 
 /// With `Claim`, one owner at a time is `Present`.
 async fn claim(client: &Client) -> Result<()> {
-    let request = Request::claim("leased/claimed");
+    let request = HoldRequest::claim("leased/claimed");
     let options = PersistentLeaseOptions::default().on_conflict(OnConflict::Claim);
     let lease = PersistentLease::new(&client.kv, &request.name, client.id.client, options).await?;
     let pair = match lease.ready().await {

@@ -14,7 +14,7 @@ use kvdb_core::{LockLayout, LockState};
 use kvdb_recipes::{Campaign, Election, ElectionEvent, LockInspector, LockManager, RwLock, Semaphore};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::holders::{Held, Holding, Mode, Request, check_listed, check_shown};
+use crate::holders::{Held, HoldRequest, Holding, Mode, check_listed, check_shown};
 use crate::ledger::{Ledger, Phase};
 use crate::reachability::{FailedWait, LateRelease};
 use crate::workloads::{
@@ -134,7 +134,7 @@ impl Held for Campaign {
     }
 }
 
-async fn hold(client: &Client, request: Request, guard: LockGuard) -> Result<()> {
+async fn hold(client: &Client, request: HoldRequest, guard: LockGuard) -> Result<()> {
     let holding = Holding::new(client, request, guard.fencing_token());
     holding.depends_on(guard.modified_index);
     let is_lost = holding.work(&guard.fence(), &mut &guard).await;
@@ -154,7 +154,7 @@ async fn hold(client: &Client, request: Request, guard: LockGuard) -> Result<()>
 async fn lock(client: &Client) -> Result<()> {
     let name = "locks/one";
     let layout = client.ledger.locks.layout;
-    let request = Request::lock(client, name, Mode::Exclusive);
+    let request = HoldRequest::lock(client, name, Mode::Exclusive);
     let call = client.kv.lock(name).layout(layout);
     let guard = match within(0..9) {
         0 => lock_within(client, Duration::ZERO).await?,
@@ -241,7 +241,7 @@ async fn hold_time(client: &Client) -> Result<()> {
     }));
     let name = format!("timed/{}", ledger.unique());
     let limit = up_to(4) + Duration::from_millis(1);
-    let request = Request::lock(client, &name, Mode::Exclusive);
+    let request = HoldRequest::lock(client, &name, Mode::Exclusive);
     let guard = kv.lock(&name).hold(limit).await?;
     let since = Instant::now();
     let lost_after = Cell::new(None);
@@ -327,7 +327,7 @@ async fn check_one_owner<T>(manager: &LockManager, is_owner: impl Fn() -> bool) 
     }
 }
 
-async fn managed_lock(client: &Client, request: Request) -> Result<()> {
+async fn managed_lock(client: &Client, request: HoldRequest) -> Result<()> {
     let manager = LockManager::new(&client.kv, "locks", client.id.client, client.kv.lock_ttl())?;
     let lock = manager.create("one");
     let acquired = tokio::select! {
@@ -354,13 +354,13 @@ async fn managed_lock(client: &Client, request: Request) -> Result<()> {
 async fn read_or_write(client: &Client) -> Result<()> {
     let lock = RwLock::new(&client.kv, "rw");
     let mode = one_of(&[Mode::Exclusive, Mode::Shared, Mode::Shared]);
-    let request = Request::lock(client, "rw", mode);
+    let request = HoldRequest::lock(client, "rw", mode);
     let guard = impatiently(if mode == Mode::Shared { lock.read() } else { lock.write() }).await?;
     hold(client, request, guard).await
 }
 
 async fn semaphore(client: &Client) -> Result<()> {
-    let request = Request::lock(client, "semaphore", Mode::Permits(PERMITS as usize));
+    let request = HoldRequest::lock(client, "semaphore", Mode::Permits(PERMITS as usize));
     let guard = impatiently(Semaphore::new(&client.kv, "semaphore", PERMITS)?.acquire()).await?;
     hold(client, request, guard).await
 }
@@ -379,7 +379,7 @@ async fn election(client: &Client) -> Result<()> {
     if one_in(2) {
         return run_as_leader(client, &election).await;
     }
-    let request = Request::lock(client, "election", Mode::Exclusive);
+    let request = HoldRequest::lock(client, "election", Mode::Exclusive);
     let mut campaign = election.campaign(client.id.client).await?;
     while !matches!(campaign.next().await.expect("the campaign has ended")?, ElectionEvent::Leader { .. }) {}
     if let Some(fence) = campaign.fence() {
@@ -392,13 +392,13 @@ async fn election(client: &Client) -> Result<()> {
 
 /// `Election::run` drops its work after a loss, and starts it again until it has ended.
 async fn run_as_leader(client: &Client, election: &Election) -> Result<()> {
-    let request = Request::lock(client, "election", Mode::Exclusive);
+    let request = HoldRequest::lock(client, "election", Mode::Exclusive);
     // Each further campaign begins after the work before it has begun.
     let asked = &Cell::new(request.at);
     let has_ended = &Cell::new(false);
     let panics = one_in(4);
     let work = |fence: Fence| {
-        let request = Request { at: asked.replace(Instant::now()), ..request.clone() };
+        let request = HoldRequest { at: asked.replace(Instant::now()), ..request.clone() };
         has_ended.set(false);
         async move {
             Holding::until_dropped(client, request, fence.token()).work_blindly(&fence).await;

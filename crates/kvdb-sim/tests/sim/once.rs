@@ -9,7 +9,7 @@ use kvdb_recipes::{Once, OnceOutcome, OnceTurn, Queue};
 use tokio::time::Instant;
 
 use crate::destructive_faults::Stamp;
-use crate::holders::{Holding, Mode, Request};
+use crate::holders::{HoldRequest, Holding, Mode};
 use crate::ledger::{Ledger, Phase};
 use crate::workloads::{CLIENTS, Client, Kind, NO_CHECK, Subject, Task, impatiently, one_in};
 
@@ -37,7 +37,7 @@ async fn report(client: &Client) -> Result<()> {
     // Clocks differ by up to a period.
     let number = ledger.began.elapsed().as_secs() / PERIOD_SECONDS + within(0..2);
     let began = Instant::now();
-    let request = Request::lock(client, "report", Mode::Exclusive);
+    let request = HoldRequest::lock(client, "report", Mode::Exclusive);
     let has_result = !one_in(3);
     let has_ended = Cell::new(false);
     let work = async |turn: OnceTurn| {

@@ -10,7 +10,7 @@ use kvdb_recipes::{Job, Queue, RunningJob};
 use tokio::time::{Instant, sleep};
 
 use crate::destructive_faults::Stamp;
-use crate::holders::{Held, Holding, Request};
+use crate::holders::{Held, HoldRequest, Holding};
 use crate::ledger::{Ledger, Phase};
 use crate::workloads::{Client, Kind, NO_CHECK, Subject, Task, impatiently, one_in, one_of, up_to};
 
@@ -94,7 +94,7 @@ async fn dispatch(client: &Client) -> Result<()> {
     let send = async |job: RunningJob| {
         let name = job.text().unwrap().to_owned();
         ledger.jobs.check_start(&name, job.attempt);
-        let request = Request { at, ..Request::job(client, &name) };
+        let request = HoldRequest { at, ..HoldRequest::job(client, &name) };
         let holding = Holding::until_dropped(client, request, job.fence().token());
         if one_in(2) {
             holding.work_blindly(&job.fence()).await;
@@ -122,7 +122,7 @@ async fn work(client: &Client) -> Result<()> {
     let mut job = impatiently(client.queue.next()).await?;
     let name = job.text().unwrap().to_owned();
     ledger.jobs.check_start(&name, job.attempt);
-    let holding = Holding::new(client, Request { at, ..Request::job(client, &name) }, job.fence().token());
+    let holding = Holding::new(client, HoldRequest { at, ..HoldRequest::job(client, &name) }, job.fence().token());
     holding.work(&job.fence(), &mut job).await;
     let choice = within(0..12);
     if choice == 0 && !ledger.has_reached(Phase::Settling) {

@@ -13,7 +13,7 @@ use kvdb_recipes::{Shard, Shards};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::fleet::assert_no_member_waits;
-use crate::holders::{Holding, Mode, Request};
+use crate::holders::{HoldRequest, Holding, Mode};
 use crate::ledger::{Ledger, Phase};
 use crate::workloads::{CLIENTS, Client, Kind, NO_CHECK, Subject, Task, one_in, up_to};
 
@@ -99,9 +99,9 @@ async fn member(client: &Client) -> Result<()> {
     // The recipe catches the panics of a work, and so its failed checks.
     let set = set.on_failure(|_, failure| assert!(failure.to_string().contains("drain time"), "{failure}"));
     // Each lock is requested after this.
-    let joining = Request::lock(client, NAME, Mode::Exclusive);
+    let joining = HoldRequest::lock(client, NAME, Mode::Exclusive);
     let work = |shard: Shard| {
-        let request = Request { name: format!("{NAME}/{}", shard.number()), ..joining.clone() };
+        let request = HoldRequest { name: format!("{NAME}/{}", shard.number()), ..joining.clone() };
         consume(client, request, shard)
     };
     client.note(format_args!("joins `{NAME}`"));
@@ -130,7 +130,7 @@ async fn until_it_stops(client: &Client) {
     }
 }
 
-async fn consume(client: &Client, request: Request, shard: Shard) -> Result<()> {
+async fn consume(client: &Client, request: HoldRequest, shard: Shard) -> Result<()> {
     let fence = shard.fence();
     let holding = Holding::until_dropped(client, request, fence.token());
     let work = Work { shard: shard.number(), client: client.id.client, token: fence.token() };

@@ -13,10 +13,10 @@ pub(crate) const SECTOR: u64 = 512;
 
 /// A disk that can lose its power or fail once. Clones are the same disk.
 #[derive(Clone, Debug)]
-pub(crate) struct Disk(Arc<Mutex<State>>);
+pub(crate) struct Disk(Arc<Mutex<Platter>>);
 
 #[derive(Debug, Default)]
-struct State {
+struct Platter {
     live: Vec<u8>,
     durable: Vec<u8>,
     /// Changes since the last sync, in order. Any subset of their sectors may survive.
@@ -71,7 +71,7 @@ pub(crate) enum Kind {
 impl Disk {
     /// A disk with this content, all of it durable.
     pub(crate) fn with(image: Vec<u8>) -> Self {
-        Self(Arc::new(Mutex::new(State { live: image.clone(), durable: image, ..State::default() })))
+        Self(Arc::new(Mutex::new(Platter { live: image.clone(), durable: image, ..Platter::default() })))
     }
 
     /// Loses power at the n-th operation from now.
@@ -154,12 +154,12 @@ impl Disk {
         image
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, Platter> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl State {
+impl Platter {
     /// Counts an operation; returns how it fails, if it does.
     fn step(&mut self, on: On) -> Result<Option<Kind>, Error> {
         self.operations += 1;
