@@ -48,7 +48,7 @@ pub struct LockManager {
     kv: Handle,
     root: String,
     options: LockOptions,
-    claims: Arc<Claims>,
+    reservations: Arc<Reservations>,
 }
 
 impl LockManager {
@@ -69,7 +69,7 @@ impl LockManager {
             requeue = Some(Requeue::UnlessFailingFast)
         );
         kv.engine().check_lock(&format!("{root}/name"), options.clone())?;
-        Ok(Self { kv: kv.clone(), root: root.to_owned(), options, claims: Arc::default() })
+        Ok(Self { kv: kv.clone(), root: root.to_owned(), options, reservations: Arc::default() })
     }
 
     /// Creates a [`ManagedLock`] with the given name, without acquiring it or contacting the store.
@@ -79,7 +79,7 @@ impl LockManager {
             kv: self.kv.clone(),
             name: format!("{}/{name}", self.root),
             options: self.options.clone(),
-            claims: Arc::clone(&self.claims),
+            reservations: Arc::clone(&self.reservations),
             held: Mutex::default(),
         }
     }
@@ -87,27 +87,27 @@ impl LockManager {
 
 /// The names that the lock objects of one manager hold or wait for.
 #[derive(Debug, Default)]
-struct Claims(Mutex<HashMap<String, Weak<Claim>>>);
+struct Reservations(Mutex<HashMap<String, Weak<Reservation>>>);
 
 /// Exists while a `ManagedLock` is holding or waiting for a name. It refers to the guard once the lock has been acquired.
 #[derive(Debug, Default)]
-struct Claim(OnceLock<Weak<LockGuard>>);
+struct Reservation(OnceLock<Weak<LockGuard>>);
 
-impl Claims {
-    /// Claims a name. Returns `None` if another lock object holds it or waits for it.
-    fn claim(&self, name: &str) -> Option<Arc<Claim>> {
-        let mut claims = self.0.lock();
-        claims.retain(|_, claim| claim.upgrade().is_some_and(|claim| claim.is_valid()));
-        if claims.contains_key(name) {
+impl Reservations {
+    /// Reserves a name. Returns `None` if another lock object holds it or waits for it.
+    fn reserve(&self, name: &str) -> Option<Arc<Reservation>> {
+        let mut reservations = self.0.lock();
+        reservations.retain(|_, reservation| reservation.upgrade().is_some_and(|reservation| reservation.is_valid()));
+        if reservations.contains_key(name) {
             return None;
         }
-        let claim = Arc::default();
-        claims.insert(name.to_owned(), Arc::downgrade(&claim));
-        Some(claim)
+        let reservation = Arc::default();
+        reservations.insert(name.to_owned(), Arc::downgrade(&reservation));
+        Some(reservation)
     }
 }
 
-impl Claim {
+impl Reservation {
     /// Returns `false` after the lock was lost or released.
     fn is_valid(&self) -> bool {
         self.0.get().is_none_or(|lock| lock.upgrade().is_some_and(|lock| lock.is_held()))
@@ -134,7 +134,7 @@ pub struct ManagedLock {
     kv: Handle,
     name: String,
     options: LockOptions,
-    claims: Arc<Claims>,
+    reservations: Arc<Reservations>,
     held: Mutex<Option<Held>>,
 }
 
@@ -143,7 +143,7 @@ struct Held {
     lock: Arc<LockGuard>,
     is_lost: watch::Sender<bool>,
     task: AbortHandle,
-    _claim: Arc<Claim>,
+    _reservation: Arc<Reservation>,
 }
 
 impl Drop for Held {
@@ -165,17 +165,17 @@ impl ManagedLock {
     /// # Cancel safety
     /// Dropping the future cancels the request and leaves nothing behind that blocks other waiters.
     pub async fn acquire(&self) -> Result<LockLoss> {
-        let claim = self.claims.claim(&self.name).ok_or_else(|| {
+        let reservation = self.reservations.reserve(&self.name).ok_or_else(|| {
             Error::new(ErrorKind::LockHeld, "this lock manager holds the lock or waits for it already; unlock it first")
                 .with_operation(Operation::Lock)
                 .with_key(&self.name)
         })?;
-        Ok(self.hold(self.kv.lock_opts(&self.name, self.options.clone()).await?, claim))
+        Ok(self.hold(self.kv.lock_opts(&self.name, self.options.clone()).await?, reservation))
     }
 
-    fn hold(&self, lock: LockGuard, claim: Arc<Claim>) -> LockLoss {
+    fn hold(&self, lock: LockGuard, reservation: Arc<Reservation>) -> LockLoss {
         let (lock, (is_lost, receiver)) = (Arc::new(lock), watch::channel(false));
-        claim.0.get_or_init(|| Arc::downgrade(&lock));
+        reservation.0.get_or_init(|| Arc::downgrade(&lock));
         let (watched, sender) = (Arc::clone(&lock), is_lost.clone());
         let task = self.kv.engine().runtime().spawn(async move {
             watched.lost().await;
@@ -183,7 +183,7 @@ impl ManagedLock {
         });
         let loss = LockLoss { is_lost: receiver, lock: Arc::downgrade(&lock) };
         // Any guard that this replaces has already lost its lock.
-        drop(self.held.lock().replace(Held { lock, is_lost, task: task.abort_handle(), _claim: claim }));
+        drop(self.held.lock().replace(Held { lock, is_lost, task: task.abort_handle(), _reservation: reservation }));
         loss
     }
 

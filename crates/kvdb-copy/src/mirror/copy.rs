@@ -4,6 +4,7 @@ use kvdb_core::backend::details;
 use kvdb_core::for_recipes::Value;
 use kvdb_core::{Error, ErrorKind, Handle, KvPair, Kvdb, KvdbExt as _, Result, Revision, Snapshot};
 
+use super::assessment::{Assessment, Expectation};
 use super::batch::Batch;
 use super::decision::Refusal;
 use super::leased::is_same;
@@ -11,13 +12,12 @@ use super::names::Names;
 use super::position::{Position, Witness};
 use super::route::Route;
 use super::run::{Run, Stop, stop_for_names_error, stop_for_source_error};
-use super::survey::{Expectation, Survey};
 use super::target::Target;
 use super::{MirrorPreview, MirrorReason, MirrorStage};
 use crate::sorted::{Side, Sorted, next};
 
 /// After this many unchanged keys, the position is saved even if there is nothing to copy.
-const SAME: u64 = 5_000;
+const UNCHANGED_KEYS_PER_POSITION: u64 = 5_000;
 
 pub(super) struct Comparison<'a> {
     pub(super) reason: MirrorReason,
@@ -59,17 +59,18 @@ impl Run {
             source.pin();
         }
         let revision = snapshot.as_ref().map_or(source.revision(), Snapshot::revision);
-        let mut survey = Survey::default();
-        // The folder key's copy lies outside the directory, so a target that trims is surveyed even if that is empty.
-        let needs_survey = begun.is_none() && (self.route.target_trims() || present.peek().await?.is_some());
-        if needs_survey && !self.settings.delete {
-            survey = self.survey(target, snapshot.as_ref(), revision, expected).await.map_err(stop_for_source_error)?;
-            if survey.unexplained.is_none() && !self.settings.compare {
-                survey.unexplained = target.unexplained();
-            } else if !survey.all.is_empty() && survey.unexplained != target.unexplained() {
-                target.save_unexplained(survey.unexplained.clone()).await?;
+        let mut assessment = Assessment::default();
+        // The folder key's copy lies outside the directory, so a target that trims is assessed even if that is empty.
+        let needs_assessment = begun.is_none() && (self.route.target_trims() || present.peek().await?.is_some());
+        if needs_assessment && !self.settings.delete {
+            assessment =
+                self.assess(target, snapshot.as_ref(), revision, expected).await.map_err(stop_for_source_error)?;
+            if assessment.unexplained.is_none() && !self.settings.compare {
+                assessment.unexplained = target.unexplained();
+            } else if !assessment.all.is_empty() && assessment.unexplained != target.unexplained() {
+                target.save_unexplained(assessment.unexplained.clone()).await?;
             }
-            self.refuse_damage(&survey, refusal, is_empty)?;
+            self.refuse_damage(&assessment, refusal, is_empty)?;
         }
         self.enter(MirrorStage::Copying(reason));
         self.progress.revision = revision;
@@ -83,9 +84,9 @@ impl Run {
             Some(begun) => begun,
             None => {
                 let mut position = self.route.begin(self.progress.revision);
-                position.unsurveyed = needs_survey && self.settings.delete;
+                position.is_unassessed = needs_assessment && self.settings.delete;
                 // Save the position first, so that a restart resumes this copy rather than an older position.
-                target.adopt(&survey.foreign_revisions);
+                target.adopt(&assessment.foreign_revisions);
                 target.commit(&mut Batch::default(), &position).await?;
                 self.report();
                 self.is_whole = true;
@@ -117,7 +118,7 @@ impl Run {
             let Some(side) = self.leased.filter(side).and_then(|side| names.pair_up(side)) else { continue };
             let (key, change) = match side {
                 Side::Both(ours, theirs) if is_same(&ours, &theirs) => (ours.key, None),
-                // If another writer has changed the key since the survey, the commit refuses to overwrite it.
+                // If another writer has changed the key since the assessment, the commit refuses to overwrite it.
                 Side::Both(ours, theirs) => {
                     target.expect(&ours.key, theirs.modified_index);
                     (ours.key, Some(Some(Value::permanent(ours.value))))
@@ -141,7 +142,7 @@ impl Run {
             };
             same += u64::from(more.is_empty());
             let full = batch.merge(more, target.room()).err();
-            if full.is_some() || same >= SAME || !batch.fits(target.room()) {
+            if full.is_some() || same >= UNCHANGED_KEYS_PER_POSITION || !batch.fits(target.room()) {
                 position.newest = newest.take().as_ref().map(Witness::of_put).or(position.newest);
                 check_readable(&from, &mut unlisted).await.map_err(stop_for_source_error)?;
                 self.write(target, batch, &position).await?;
@@ -151,7 +152,7 @@ impl Run {
             position.copied = Some(key);
         }
         position.copied = None;
-        position.unsurveyed = false;
+        position.is_unassessed = false;
         position.newest = newest.as_ref().map(Witness::of_put).or(position.newest);
         check_readable(&from, &mut unlisted).await.map_err(stop_for_source_error)?;
         self.write(target, batch, &position).await?;
@@ -159,35 +160,40 @@ impl Run {
     }
 
     /// Compares the target with `snapshot` if there is one, and otherwise with the source at `revision`.
-    pub(super) async fn survey(
+    pub(super) async fn assess(
         &mut self,
         target: &Target,
         snapshot: Option<&Snapshot>,
         revision: Revision,
         expected: Expectation,
-    ) -> Result<Survey> {
+    ) -> Result<Assessment> {
         let route = &self.route;
         let own = target.own().clone();
         let preview = match snapshot {
             Some(snapshot) => MirrorPreview::new(route, own, snapshot, None, self.leased.policy),
             None => MirrorPreview::new(route, own, &route.from, Some(revision), self.leased.policy),
         };
-        Survey::of(preview.await?, expected).await
+        Assessment::of(preview.await?, expected).await
     }
 
     /// Fails if the comparison would delete or overwrite a key that may exist nowhere else.
-    fn refuse_damage(&self, survey: &Survey, refusal: Option<&Refusal>, is_source_empty: bool) -> Result<(), Stop> {
-        if survey.all.is_empty() {
+    fn refuse_damage(
+        &self,
+        assessment: &Assessment,
+        refusal: Option<&Refusal>,
+        is_source_empty: bool,
+    ) -> Result<(), Stop> {
+        if assessment.all.is_empty() {
             return Ok(());
         }
         if let Some(refusal) = refusal {
-            return Err(refusal.error(&survey.all.describe("keys")).into());
+            return Err(refusal.error(&assessment.all.describe("keys")).into());
         }
-        survey.foreign.refuse()?;
-        if let Some(proof) = &survey.loss {
+        assessment.foreign.refuse()?;
+        if let Some(proof) = &assessment.loss {
             return Err(Stop::Loss(proof.clone()));
         }
-        survey.refuse_unexplained_deletions()?;
+        assessment.refuse_unexplained_deletions()?;
         // The source had keys when the run began. It may have lost its data since.
         if is_source_empty { Err(Self::source_is_empty(&self.route.prefix).into()) } else { Ok(()) }
     }

@@ -5,9 +5,9 @@
 use kvdb_core::{Error, ErrorKind};
 
 use super::MirrorReason;
+use super::assessment::{Expectation, MissingCopy};
 use super::ownership::Copies;
 use super::position::Position;
-use super::survey::{Expectation, MissingCopy};
 
 /// The advice for [`kvdb_core::Refusal::NeedsComparison`].
 pub(super) const COMPARE_ADVICE: &str =

@@ -10,12 +10,12 @@ use kvdb_core::for_recipes::{Value, cannot_expire};
 use kvdb_core::{KvPair, KvdbExt as _, LeasedKeys, Lifetime, Result, Revision, read_expiries};
 
 use super::MirrorAction;
+use super::assessment::Damage;
 use super::batch::Batch;
 use super::leased::Policy;
 use super::position::Position;
 use super::route::Route;
 use super::run::{Run, Stop, stop_for_names_error, stop_for_source_error};
-use super::survey::Damage;
 use super::target::Target;
 use crate::sorted::Sorted;
 

@@ -20,7 +20,7 @@ use super::{MirrorReason, MirrorStage, loss, two_way};
 
 /// How often the position is saved while all changes are outside the mirrored directory. This must be shorter than the
 /// time for which stores retain history (minutes), yet long enough that the writes are negligible.
-const KEEP: Duration = Duration::from_secs(10);
+const IDLE_POSITION_INTERVAL: Duration = Duration::from_secs(10);
 
 impl Run {
     /// Applies the source's changes after `position`. With `once`, stops at the source's current revision, and returns
@@ -88,7 +88,7 @@ impl Run {
             let mut parts = batch.parts(target.room()).into_iter().peekable();
             while let Some(part) = parts.next() {
                 if parts.peek().is_none() {
-                    if part.is_empty() && !done && kept.elapsed() < KEEP {
+                    if part.is_empty() && !done && kept.elapsed() < IDLE_POSITION_INTERVAL {
                         break;
                     }
                     position.revision = reached;

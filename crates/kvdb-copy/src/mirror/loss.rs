@@ -63,7 +63,7 @@ async fn is_in_state(route: &Route, position: &Position, newest: &Witness) -> Re
     Ok(unchanged.map(|pair| Witness::of_put(&pair) == *newest))
 }
 
-/// Returns whether the source's history has the change `newest`, and no later one that the position claims to cover.
+/// Returns whether the source's history has the change `newest`, and no later one up to the position.
 /// Returns `None` if that history is gone.
 async fn is_in_history(route: &Route, position: &Position, newest: &Witness) -> Result<Option<bool>> {
     let after = Revision::new(newest.revision.get().saturating_sub(1));

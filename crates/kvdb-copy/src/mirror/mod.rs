@@ -13,8 +13,8 @@
 //!   position's last write, so two mirrors never interleave their writes, and a mirror that lost the lock while
 //!   suspended writes nothing.
 //!
-//! Unless the mirror may delete, each write is also conditional on its key being absent or a copy ([`ownership`]), and a
-//! [`survey`] precedes each comparison. [`loss`] recognizes a source that was restored. [`copy_leases`] makes the copies of leased
+//! Unless the mirror may delete, each write is also conditional on its key being absent or a copy ([`ownership`]), and an
+//! [`assessment`] precedes each comparison. [`loss`] recognizes a source that was restored. [`copy_leases`] makes the copies of leased
 //! keys expire without the mirror.
 //!
 //! Timing: the lock's TTL is 5 s, or the nearest TTL that the target grants. After a crash, the next mirror waits that
@@ -25,6 +25,7 @@
 use std::fmt;
 use std::time::Duration;
 
+mod assessment;
 mod batch;
 mod copy;
 mod copy_leases;
@@ -42,7 +43,6 @@ mod replay;
 mod revisions;
 mod route;
 mod run;
-mod survey;
 mod tail;
 mod target;
 mod two_way;

@@ -51,8 +51,8 @@ pub(super) struct Position {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) newest: Option<Witness>,
     /// Whether a comparison that may delete is under way. Until it ends, `own` includes other writers' keys.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(super) unsurveyed: bool,
+    #[serde(rename = "unsurveyed", default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_unassessed: bool,
     /// Set if leased keys may have no copy, or one that expires. `false` means that the source had no such keys.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) omits_leased: Option<bool>,
@@ -133,7 +133,7 @@ impl Position {
             intact: None,
             announced: None,
             newest: None,
-            unsurveyed: false,
+            is_unassessed: false,
             omits_leased: None,
         }
     }

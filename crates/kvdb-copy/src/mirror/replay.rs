@@ -8,7 +8,7 @@ use kvdb_core::{
 };
 
 /// How long the store may take to deliver the next event. A watch would otherwise wait through any outage.
-const SILENCE: Duration = Duration::from_secs(15);
+const EVENT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The changes in `directory` above the revision `after`, up to and including `last`.
 pub(super) struct Replay<'a> {
@@ -46,7 +46,7 @@ impl Replay<'_> {
             let event = tokio::select! {
                 biased;
                 event = watch.next() => event.transpose()?,
-                () = sleep(SILENCE) => None,
+                () = sleep(EVENT_TIMEOUT) => None,
             };
             let Some(event) = event else { return Ok(false) };
             match (&event, event.pair()) {

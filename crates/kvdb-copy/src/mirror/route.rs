@@ -70,7 +70,7 @@ impl Route {
         let mut position = self.begin(stored.revision);
         position.copied.clone_from(&stored.copied);
         position.newest.clone_from(&stored.newest);
-        position.unsurveyed = stored.unsurveyed;
+        position.is_unassessed = stored.is_unassessed;
         position.omits_leased = stored.omits_leased;
         position
     }
@@ -81,7 +81,7 @@ impl Route {
         let Some((kept, written)) = target.peek(&target.note_key(RECIPE, &self.prefix)?).await? else {
             return Ok(None);
         };
-        let Some(position) = self.position(&kept).filter(|position| !position.unsurveyed) else { return Ok(None) };
+        let Some(position) = self.position(&kept).filter(|position| !position.is_unassessed) else { return Ok(None) };
         Ok(Some(StoredPosition { ownership: Ownership::read(self, &position, written).await?, position }))
     }
 

@@ -6,6 +6,7 @@ use kvdb_core::for_recipes::{Deadline, with};
 use kvdb_core::{Error, ErrorKind, Kvdb, LockGuard, LockLayout, LockOptions, Result, Retry};
 use tokio::time::Instant;
 
+use super::assessment::Expectation;
 use super::batch::Batch;
 use super::copy::Comparison;
 use super::copy_leases::CopyLeases;
@@ -14,16 +15,15 @@ use super::leased::{Leased, Policy};
 use super::loss::Lineage;
 use super::position::Position;
 use super::route::{Route, StoredPosition};
-use super::survey::Expectation;
 use super::target::Target;
 use super::{Mirror, MirrorProgress, MirrorReason, MirrorStage, OnProgress, Settings, loss, two_way};
 
 /// How long the lock outlives a crash, if the target grants it.
 pub(super) const TTL: Duration = Duration::from_secs(5);
 /// How long a store may be unreachable.
-const PATIENCE: Duration = Duration::from_mins(1);
+const LONGEST_OUTAGE: Duration = Duration::from_mins(1);
 /// After both stores were reachable for this long, the next failure counts as a new outage.
-const STEADY: Duration = Duration::from_secs(10);
+const STEADY_TIME: Duration = Duration::from_secs(10);
 
 pub(super) struct Run {
     pub(super) route: Route,
@@ -85,14 +85,14 @@ impl Run {
     }
 
     async fn retry_until_done(&mut self) -> Result<MirrorProgress> {
-        let mut patience = Deadline::new(PATIENCE);
+        let mut patience = Deadline::new(LONGEST_OUTAGE);
         loop {
             let before = self.progress.clone();
             self.following = None;
             match self.lock_and_mirror().await {
                 Ok(()) => return Ok(self.progress.clone()),
                 Err(error) if can_continue(&error) => {
-                    if self.progress != before || self.following.is_some_and(|since| since.elapsed() > STEADY) {
+                    if self.progress != before || self.following.is_some_and(|since| since.elapsed() > STEADY_TIME) {
                         patience = patience.renewed();
                     }
                     tracing::warn!(%error, "the mirror failed; it continues from its position");
@@ -271,12 +271,12 @@ impl Run {
 
     /// Reads both stores, and returns whether the target still has the copies that the position accounts for.
     async fn has_every_copy(&mut self, target: &mut Target, stored: &Position) -> Result<bool, Stop> {
-        let survey = self.survey(target, None, stored.revision, Expectation::default()).await;
-        let survey = survey.map_err(stop_for_names_error)?;
-        if !survey.is_incomplete {
-            target.adopt(&survey.foreign_revisions);
+        let assessment = self.assess(target, None, stored.revision, Expectation::default()).await;
+        let assessment = assessment.map_err(stop_for_names_error)?;
+        if !assessment.is_incomplete {
+            target.adopt(&assessment.foreign_revisions);
         }
-        Ok(!survey.is_incomplete)
+        Ok(!assessment.is_incomplete)
     }
 
     async fn gather_facts<'a>(&mut self, is_stored: bool, position: Option<&'a Position>) -> Result<Facts<'a>> {

@@ -9,6 +9,7 @@ use kvdb_core::{
     Txn,
 };
 
+use super::assessment::Damage;
 use super::batch::{Batch, Room};
 use super::decision::COMPARE_ADVICE;
 use super::leased::Policy;
@@ -16,7 +17,6 @@ use super::ownership::{Copies, Ownership};
 use super::position::{Announced, Position, fingerprint};
 use super::revisions::Revisions;
 use super::route::Route;
-use super::survey::Damage;
 use super::{MirrorAction, Settings, two_way};
 
 /// The most keys whose revisions are remembered. A forgotten key may have to be read again.
@@ -95,7 +95,7 @@ impl Target {
         let found = self.route.to.engine().peek(&self.kept.key).await?;
         self.kept.written = found.as_ref().map_or(Revision::ZERO, |(_, token)| *token);
         let position = found.and_then(|(value, _)| self.route.position(&value));
-        let position = position.filter(|position| !(position.unsurveyed && self.spares_others));
+        let position = position.filter(|position| !(position.is_unassessed && self.spares_others));
         self.ownership = match &position {
             Some(position) => Ownership::read(&self.route, position, self.kept.written).await?,
             None => Ownership::default(),
@@ -129,7 +129,7 @@ impl Target {
         self.ownership.tidy(&self.route, self.revision(), self.leased != Policy::Copy).await
     }
 
-    /// Counts the keys that the target had before a survey as copies, except those written at a revision in `foreign`.
+    /// Counts the keys that the target had before an assessment as copies, except those written at a revision in `foreign`.
     pub(super) fn adopt(&mut self, foreign: &BTreeSet<Revision>) {
         self.ownership.adopt(self.revision(), foreign);
     }

@@ -74,7 +74,7 @@ pub struct Campaign {
     /// Aborting the task drops its pending lock call or its guard, either of which leaves the lock queue in the background.
     _task: AbortOnDropHandle<()>,
     kv: Handle,
-    common: Arc<Common>,
+    leadership: Arc<Leadership>,
     events: mpsc::Receiver<Result<ElectionEvent>>,
     /// The last event that was read is `Leader`.
     is_elected: bool,
@@ -88,7 +88,7 @@ pub struct Campaign {
 
 /// The data that the task and the campaign share.
 #[derive(Debug, Default)]
-struct Common {
+struct Leadership {
     leads: Mutex<Option<Arc<LockGuard>>>,
     /// A lock that has been lost, but still blocks the next leader while the app stops its work.
     lost: Mutex<Option<Arc<LockGuard>>>,
@@ -101,17 +101,22 @@ impl Campaign {
         let (sender, events) = mpsc::channel(EVENTS);
         let (resigned, is_resigned) = watch::channel(false);
         let (running, ended) = watch::channel(());
-        let common = Arc::new(Common::default());
+        let leadership = Arc::new(Leadership::default());
         options.cancellation = Cancellation::by(is_resigned);
-        let candidate =
-            Candidate { common: Arc::clone(&common), kv: kv.clone(), name: name.to_owned(), options, events: sender };
+        let candidate = Candidate {
+            leadership: Arc::clone(&leadership),
+            kv: kv.clone(),
+            name: name.to_owned(),
+            options,
+            events: sender,
+        };
         let task = kv.engine().runtime().spawn(async move {
             candidate.run().await;
             drop(running);
         });
         Self {
             kv: kv.clone(),
-            common,
+            leadership,
             events,
             is_elected: false,
             has_lost: false,
@@ -139,7 +144,7 @@ impl Campaign {
 
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<ElectionEvent>>> {
         if std::mem::take(&mut self.has_lost) {
-            *self.common.lost.lock() = None;
+            *self.leadership.lost.lock() = None;
         }
         let event = self.events.poll_recv(context);
         if let Poll::Ready(event) = &event {
@@ -164,7 +169,7 @@ impl Campaign {
         loop {
             // Return the fence even if the lease seems to have expired. If it really has, the next event is `Lost`. If
             // it is renewed late, no event follows, so waiting for one would hang.
-            if let Some(lock) = self.common.leads.lock().as_ref().filter(|_| self.is_elected) {
+            if let Some(lock) = self.leadership.leads.lock().as_ref().filter(|_| self.is_elected) {
                 return Ok(lock.fence());
             }
             if self.next().await.transpose()?.is_none() {
@@ -179,7 +184,7 @@ impl Campaign {
     /// The answer can be out of date, because the clock stops while the machine is suspended.
     #[must_use]
     pub fn is_leader(&self) -> bool {
-        self.common.leads.lock().as_ref().is_some_and(|lock| lock.is_held())
+        self.leadership.leads.lock().as_ref().is_some_and(|lock| lock.is_held())
     }
 
     /// Returns the earliest time at which another candidate could take over, or `None` if this one isn't the leader.
@@ -187,7 +192,7 @@ impl Campaign {
     /// See [`LockGuard::valid_until`] for details.
     #[must_use]
     pub fn valid_until(&self) -> Option<Instant> {
-        self.common.leads.lock().as_ref().and_then(|lock| lock.valid_until())
+        self.leadership.leads.lock().as_ref().and_then(|lock| lock.valid_until())
     }
 
     /// After leadership is lost, returns the time until which no other candidate can become the leader.
@@ -196,8 +201,8 @@ impl Campaign {
     /// [`LockGuard::reserved_until`] for details.
     #[must_use]
     pub fn reserved_until(&self) -> Option<Instant> {
-        let leads = self.common.leads.lock().clone();
-        leads.or_else(|| self.common.lost.lock().clone())?.reserved_until()
+        let leads = self.leadership.leads.lock().clone();
+        leads.or_else(|| self.leadership.lost.lock().clone())?.reserved_until()
     }
 
     /// Returns this candidate's fence, or `None` if it isn't the leader.
@@ -205,7 +210,7 @@ impl Campaign {
     /// A write that uses the fence fails with `LockLost` if the candidate has since lost leadership.
     #[must_use]
     pub fn fence(&self) -> Option<Fence> {
-        self.common.leads.lock().as_ref().filter(|lock| lock.is_held()).map(|lock| lock.fence())
+        self.leadership.leads.lock().as_ref().filter(|lock| lock.is_held()).map(|lock| lock.fence())
     }
 
     /// Ends the campaign.
@@ -226,11 +231,11 @@ impl Campaign {
             () = async { while ended.changed().await.is_ok() {} } => {}
             idle = self.kv.engine().until_idle(None) => return Err(idle.with_operation(Operation::Unlock)),
         }
-        let lost = self.common.lost.lock().take();
+        let lost = self.leadership.lost.lock().take();
         if let Some(lost) = lost {
             lost.release().await?;
         }
-        self.common.left.lock().take().map_or(Ok(()), Err)
+        self.leadership.left.lock().take().map_or(Ok(()), Err)
     }
 }
 
@@ -244,13 +249,13 @@ impl Stream for Campaign {
 
 impl fmt::Debug for Campaign {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Campaign").field("leads", &*self.common.leads.lock()).finish_non_exhaustive()
+        f.debug_struct("Campaign").field("leads", &*self.leadership.leads.lock()).finish_non_exhaustive()
     }
 }
 
 /// The state of the campaign's background task.
 struct Candidate {
-    common: Arc<Common>,
+    leadership: Arc<Leadership>,
     kv: Handle,
     name: String,
     options: LockOptions,
@@ -285,22 +290,22 @@ impl Candidate {
                 Err(error) => {
                     // A wait that ended because of the resignation, or whose lease had expired, is not an error.
                     let ended = matches!(error.kind(), ErrorKind::LockTimeout { .. } | ErrorKind::LockLost);
-                    *self.common.left.lock() = (!ended).then_some(error);
+                    *self.leadership.left.lock() = (!ended).then_some(error);
                     return;
                 }
             };
-            *self.common.leads.lock() = Some(Arc::clone(&lock));
+            *self.leadership.leads.lock() = Some(Arc::clone(&lock));
             send(Ok(ElectionEvent::Leader { token: lock.fencing_token() }));
             tokio::select! {
                 biased;
                 () = resigned.cancelled() => {
-                    *self.common.leads.lock() = None;
-                    *self.common.left.lock() = lock.release().await.err();
+                    *self.leadership.leads.lock() = None;
+                    *self.leadership.left.lock() = lock.release().await.err();
                     return;
                 }
                 _ = lock.lost() => {
-                    *self.common.lost.lock() = lock.reserved_until().map(|_| Arc::clone(&lock));
-                    *self.common.leads.lock() = None;
+                    *self.leadership.lost.lock() = lock.reserved_until().map(|_| Arc::clone(&lock));
+                    *self.leadership.leads.lock() = None;
                     send(Ok(ElectionEvent::Lost));
                 }
             }

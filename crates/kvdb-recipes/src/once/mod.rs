@@ -35,7 +35,7 @@ use self::calendar::{Schedule, format_time, parse_time};
 use super::supervisor::{DEFAULT_DRAIN, Ended, JobTimeout, OnFailure, Ownership, Tenure, can_pass, has_tenure};
 
 /// How long a call waits for the lock before it also watches the record.
-const UNWATCHED: Duration = Duration::from_millis(200);
+const WAIT_BEFORE_WATCHING: Duration = Duration::from_millis(200);
 
 /// Runs a job on one of several replicas, either once per period or once per number that you supply.
 ///
@@ -308,7 +308,7 @@ impl Once {
         self.kv.engine().check_lock(&self.name, self.lock_options(began))?;
         self.warn_of_periodic_options();
         self.report(Report::Works("once"));
-        let (lock, turn) = match self.patiently(began, || self.take_turn(number, self.lock_options(began))).await? {
+        let (lock, turn) = match self.retry(began, || self.take_turn(number, self.lock_options(began))).await? {
             Waited::Turn { lock, turn } => (lock, turn),
             Waited::Done(record) => return Ok(self.skip(number, record)),
         };
@@ -334,7 +334,7 @@ impl Once {
             // A write whose reply was lost may have been applied. The lock is released, so the fence prevents it from
             // applying later.
             Err(error) if turn.may_have_written.load(Ordering::Acquire) => {
-                match self.patiently(began, || self.last()).await {
+                match self.retry(began, || self.last()).await {
                     Ok(Some(record)) if record.number >= number => {
                         return Ok(value
                             .filter(|_| turn.has_written(&record))
@@ -350,7 +350,7 @@ impl Once {
     }
 
     /// Retries `step` through outages until the `wait` limit has passed.
-    async fn patiently<T, F: Future<Output = Result<T>>>(&self, began: Instant, step: impl Fn() -> F) -> Result<T> {
+    async fn retry<T, F: Future<Output = Result<T>>>(&self, began: Instant, step: impl Fn() -> F) -> Result<T> {
         let mut backoff = Backoff::new();
         loop {
             match step().await {
@@ -414,7 +414,7 @@ impl Once {
     }
 
     async fn until_done(&self, number: u64) -> Result<OnceRecord> {
-        sleep(UNWATCHED).await;
+        sleep(WAIT_BEFORE_WATCHING).await;
         let mut follow = Follow::new(&self.kv, Keys::Key(self.key.clone()));
         loop {
             if let Step::Event(Event::Put(pair)) = follow.next().await?

@@ -124,11 +124,11 @@ impl PersistentLeaseOptions {
 pub struct PersistentLease {
     /// Aborting the task revokes its leases in the background, which deletes the key.
     _task: AbortOnDropHandle<()>,
-    common: Arc<Common>,
+    kept: Arc<KeptKey>,
 }
 
 /// The state shared between a `PersistentLease` and its task.
-struct Common {
+struct KeptKey {
     kv: Handle,
     key: String,
     options: PersistentLeaseOptions,
@@ -157,7 +157,7 @@ impl PersistentLease {
     pub async fn new(kv: &Handle, key: &str, value: impl IntoValue, options: PersistentLeaseOptions) -> Result<Self> {
         let value = value.into_value();
         kv.engine().check_leased(key, &value, options.ttl)?;
-        let common = Arc::new(Common {
+        let kept = Arc::new(KeptKey {
             kv: kv.clone(),
             key: key.to_owned(),
             options,
@@ -165,14 +165,14 @@ impl PersistentLease {
             status: watch::Sender::new(Status::new()),
             closing: watch::Sender::new(false),
         });
-        let task = kv.engine().runtime().spawn(Owner::new(Arc::clone(&common)).run());
-        Ok(Self { common, _task: AbortOnDropHandle::new(task) })
+        let task = kv.engine().runtime().spawn(Owner::new(Arc::clone(&kept)).run());
+        Ok(Self { kept, _task: AbortOnDropHandle::new(task) })
     }
 
     /// Returns the key.
     #[must_use]
     pub fn key(&self) -> &str {
-        &self.common.key
+        &self.kept.key
     }
 
     /// Waits until the store has the last value that you set before this call, and returns the written pair.
@@ -188,15 +188,15 @@ impl PersistentLease {
     /// Dropping the future has no effect on the persistent lease.
     pub async fn ready(&self) -> Result<KvPair> {
         if self.state() == PersistentState::Closed {
-            return Err(self.common.explain(closed()));
+            return Err(self.kept.explain(closed()));
         }
-        let number = self.common.wanted.borrow().number;
-        let mut status = self.common.status.subscribe();
+        let number = self.kept.wanted.borrow().number;
+        let mut status = self.kept.status.subscribe();
         let reply = match status.wait_for(|status| status.ready(number).is_some()).await {
             Ok(status) => status.ready(number),
             Err(_) => None,
         };
-        reply.unwrap_or_else(|| Err(closed())).map_err(|error| self.common.explain(error))
+        reply.unwrap_or_else(|| Err(closed())).map_err(|error| self.kept.explain(error))
     }
 
     /// Sets a new value, which is written in the background.
@@ -208,28 +208,28 @@ impl PersistentLease {
     /// Returns `TooLarge` if the value exceeds the store's limit, `AlreadyExists` if the state is
     /// [`PersistentState::Failed`], and `Closed` if the persistent lease or its handle has been closed.
     pub fn set_value(&self, value: impl IntoValue) -> Result<()> {
-        let common = &self.common;
+        let kept = &self.kept;
         let value = value.into_value();
-        common.kv.engine().check_leased(&common.key, &value, common.options.ttl)?;
-        if *common.closing.borrow() {
-            return Err(common.explain(closed()));
+        kept.kv.engine().check_leased(&kept.key, &value, kept.options.ttl)?;
+        if *kept.closing.borrow() {
+            return Err(kept.explain(closed()));
         }
-        let status = common.status.borrow();
+        let status = kept.status.borrow();
         if status.state.is_final() {
             let error = status.refused.as_ref().map_or_else(closed, kvdb_core::Error::duplicate);
-            return Err(common.explain(error));
+            return Err(kept.explain(error));
         }
         drop(status);
-        common.wanted.send_modify(|wanted| *wanted = Wanted { value, number: wanted.number + 1 });
+        kept.wanted.send_modify(|wanted| *wanted = Wanted { value, number: wanted.number + 1 });
         Ok(())
     }
 
     /// Returns the current state, as far as this process knows.
     #[must_use]
     pub fn state(&self) -> PersistentState {
-        let state = self.common.status.borrow().state;
+        let state = self.kept.status.borrow().state;
         // Check the handle directly, because the task takes a moment to notice a closed handle.
-        if !state.is_final() && self.common.kv.engine().is_closed() { PersistentState::Closed } else { state }
+        if !state.is_final() && self.kept.kv.engine().is_closed() { PersistentState::Closed } else { state }
     }
 
     /// Waits until the state differs from `seen`, and returns the new state.
@@ -240,7 +240,7 @@ impl PersistentLease {
     /// # Cancel safety
     /// You can safely drop the future, but if a state begins and ends between two calls, it is not reported.
     pub async fn changed(&self, seen: PersistentState) -> PersistentState {
-        let mut status = self.common.status.subscribe();
+        let mut status = self.kept.status.subscribe();
         let losses = status.borrow().losses;
         let was_lost = |status: &Status| seen == PersistentState::Present && status.losses != losses;
         match status.wait_for(|status| status.state != seen || was_lost(status)).await {
@@ -253,7 +253,7 @@ impl PersistentLease {
     /// Returns a stream that yields the current state and later changes.
     #[must_use]
     pub fn states(&self) -> PersistentStates {
-        PersistentStates::new(self.common.status.subscribe())
+        PersistentStates::new(self.kept.status.subscribe())
     }
 
     /// Stops the persistent lease and deletes its key.
@@ -270,15 +270,15 @@ impl PersistentLease {
     /// # Cancel safety
     /// Once the future has been polled, the key is deleted even if you drop the future.
     pub async fn close(&self) -> Result<()> {
-        self.common.closing.send_replace(true);
-        let mut status = self.common.status.subscribe();
+        self.kept.closing.send_replace(true);
+        let mut status = self.kept.status.subscribe();
         let ended = status.wait_for(|status| status.state.is_final()).await;
         let left = ended.ok().and_then(|status| status.left.as_ref().map(kvdb_core::Error::duplicate));
-        left.map_or(Ok(()), |error| Err(self.common.explain(error)))
+        left.map_or(Ok(()), |error| Err(self.kept.explain(error)))
     }
 }
 
-impl Common {
+impl KeptKey {
     fn explain(&self, error: kvdb_core::Error) -> kvdb_core::Error {
         error.with_operation(Operation::Put).with_key(self.key.as_str()).with_backend(self.kv.info().backend)
     }
@@ -287,8 +287,8 @@ impl Common {
 impl fmt::Debug for PersistentLease {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("PersistentLease")
-            .field("key", &self.common.key)
-            .field("options", &self.common.options)
+            .field("key", &self.kept.key)
+            .field("options", &self.kept.options)
             .field("state", &self.state())
             .finish_non_exhaustive()
     }

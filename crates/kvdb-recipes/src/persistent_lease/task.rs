@@ -15,14 +15,14 @@ use tokio::time::Instant;
 use super::observed::Observed;
 use super::other_owner::OtherOwner;
 use super::state::PersistentState;
-use super::{Common, OnConflict};
+use super::{KeptKey, OnConflict};
 
 /// How many recent leases to remember. A lease that we consider lost may survive in the store for up to one TTL.
 const LEASES: usize = 4;
 
 /// The task's state. If the task is aborted, dropping this revokes its leases in the background.
 pub(super) struct Owner {
-    common: Arc<Common>,
+    kept: Arc<KeptKey>,
     /// Our recent leases, of which the last is in use. The key is ours if it is attached to any of them.
     leases: VecDeque<Held>,
     backoff: Backoff,
@@ -47,31 +47,31 @@ enum Then {
 }
 
 impl Owner {
-    pub(super) fn new(common: Arc<Common>) -> Self {
-        Self { common, leases: VecDeque::new(), backoff: Backoff::new(), other: None }
+    pub(super) fn new(kept: Arc<KeptKey>) -> Self {
+        Self { kept, leases: VecDeque::new(), backoff: Backoff::new(), other: None }
     }
 
     pub(super) async fn run(mut self) {
-        let common = Arc::clone(&self.common);
-        let mut closing = common.closing.subscribe();
+        let kept = Arc::clone(&self.kept);
+        let mut closing = kept.closing.subscribe();
         let ended = tokio::select! {
             biased;
             _ = closing.wait_for(|closing| *closing) => None,
-            () = common.kv.engine().until_closed() => return,
+            () = kept.kv.engine().until_closed() => return,
             error = self.hold() => Some(error),
         };
         let left = match ended {
             None => self.give_up().await.err(),
             Some(error) => {
                 let taken = *error.kind() == ErrorKind::AlreadyExists;
-                common.status.send_if_modified(|status| {
+                kept.status.send_if_modified(|status| {
                     status.refused = Some(error);
                     taken && status.enter(PersistentState::Failed)
                 });
                 None
             }
         };
-        common.status.send_if_modified(|status| {
+        kept.status.send_if_modified(|status| {
             status.left = left;
             status.enter(PersistentState::Closed)
         });
@@ -79,7 +79,7 @@ impl Owner {
 
     /// Keeps the key alive, replacing its lease whenever the lease is lost. Returns only on a fatal error.
     async fn hold(&mut self) -> Error {
-        let common = Arc::clone(&self.common);
+        let kept = Arc::clone(&self.kept);
         loop {
             let (lease, sent) = match self.grant().await {
                 Ok(granted) => granted,
@@ -87,7 +87,7 @@ impl Owner {
             };
             let tended = tokio::select! {
                 biased;
-                () = common.kv.engine().keep_until_lost(&lease.id, lease.ttl, sent) => Ok(()),
+                () = kept.kv.engine().keep_until_lost(&lease.id, lease.ttl, sent) => Ok(()),
                 tended = self.tend(&lease.id) => tended,
             };
             if let Err(error) = tended {
@@ -102,9 +102,9 @@ impl Owner {
         loop {
             tokio::time::sleep_until(self.backoff.until()).await;
             let sent = Instant::now();
-            match self.common.kv.lease_grant(self.common.options.ttl, CallOptions::default()).await {
+            match self.kept.kv.lease_grant(self.kept.options.ttl, CallOptions::default()).await {
                 Ok(lease) => {
-                    self.leases.push_back(Held { kv: self.common.kv.clone(), lease: Some(lease.id.clone()) });
+                    self.leases.push_back(Held { kv: self.kept.kv.clone(), lease: Some(lease.id.clone()) });
                     if self.leases.len() > LEASES {
                         self.leases.pop_front();
                     }
@@ -120,9 +120,9 @@ impl Owner {
 
     /// Keeps the key set to the wanted value until the lease is gone.
     async fn tend(&mut self, lease: &LeaseId) -> Result<()> {
-        let common = Arc::clone(&self.common);
-        let mut follow = Follow::new(&common.kv, Keys::Key(common.key.clone()));
-        let mut wanted = common.wanted.subscribe();
+        let kept = Arc::clone(&self.kept);
+        let mut follow = Follow::new(&kept.kv, Keys::Key(kept.key.clone()));
+        let mut wanted = kept.wanted.subscribe();
         let mut observed = Observed::default();
         loop {
             if observed.reread_at().is_some_and(|at| at <= Instant::now()) {
@@ -153,16 +153,16 @@ impl Owner {
         if !observed.is_whole() {
             return Ok(Then::Wait);
         }
-        let common = Arc::clone(&self.common);
-        let wanted = common.wanted.borrow().clone();
+        let kept = Arc::clone(&self.kept);
+        let wanted = kept.wanted.borrow().clone();
         let (number, state, was_put) = {
-            let status = common.status.borrow();
+            let status = kept.status.borrow();
             (status.number, status.state, status.pair.is_some())
         };
         let current = observed.pair.as_ref().is_some_and(|pair| pair.lease.as_ref() == Some(lease));
         if let Some(pair) = observed.pair.as_ref().filter(|pair| current && pair.value == wanted.value) {
             if state != PersistentState::Present || number != wanted.number {
-                common.status.send_modify(|status| status.put(pair.clone(), wanted.number));
+                kept.status.send_modify(|status| status.put(pair.clone(), wanted.number));
             }
             return Ok(Then::Wait);
         }
@@ -172,7 +172,7 @@ impl Owner {
             self.lose();
         }
         if let Some(pair) = observed.pair.as_ref().filter(|pair| !self.is_ours(pair)) {
-            let then = match (common.options.on_conflict, pair.lease.is_some()) {
+            let then = match (kept.options.on_conflict, pair.lease.is_some()) {
                 (OnConflict::Reassert, _) => None,
                 (OnConflict::Yield, _) => Some(Then::Wait),
                 (OnConflict::Fail, _) => return Err(taken(pair)),
@@ -182,7 +182,7 @@ impl Owner {
                 (OnConflict::Claim, false) => return Err(taken(pair)),
             };
             if let Some(then) = then {
-                common.status.send_if_modified(|status| status.enter(PersistentState::Yielded));
+                kept.status.send_if_modified(|status| status.enter(PersistentState::Yielded));
                 return Ok(then);
             }
         }
@@ -192,16 +192,16 @@ impl Owner {
         if healing {
             self.backoff.next_delay();
         }
-        let when = match (common.options.on_conflict, &observed.pair) {
+        let when = match (kept.options.on_conflict, &observed.pair) {
             (OnConflict::Reassert, _) => Precondition::none(),
             (_, None) => Precondition::absent(),
             (_, Some(pair)) => with!(Precondition::none(), modified = Some(pair.modified_index)),
         };
         let options = with!(PutOptions::default(), when, lease = Some(lease.clone()));
-        match common.kv.put_opts(&common.key, wanted.value, options).await {
+        match kept.kv.put_opts(&kept.key, wanted.value, options).await {
             Ok(pair) => {
                 observed.reply(Some(pair.clone()));
-                common.status.send_modify(|status| status.put(pair, wanted.number));
+                kept.status.send_modify(|status| status.put(pair, wanted.number));
             }
             Err(error) if *error.kind() == ErrorKind::LeaseNotFound => {
                 self.backoff.next_delay();
@@ -220,7 +220,7 @@ impl Owner {
     }
 
     async fn read(&self, observed: &mut Observed) -> Result<()> {
-        match self.common.kv.get_opts(&self.common.key, GetOptions::default()).await {
+        match self.kept.kv.get_opts(&self.kept.key, GetOptions::default()).await {
             Ok(found) => observed.reply(found),
             Err(error) => {
                 observed.reread_later();
@@ -235,14 +235,14 @@ impl Owner {
     /// # Errors
     /// `AlreadyExists` if it is alive.
     async fn check_owner(&mut self, pair: &KvPair) -> Result<Instant> {
-        let kv = &self.common.kv;
+        let kv = &self.kept.kv;
         match &mut self.other {
             Some(other) => {
                 if other.is_alive(kv, pair).await {
                     return Err(taken(pair));
                 }
             }
-            None => self.other = Some(OtherOwner::meet(kv, pair, self.common.options.ttl).await),
+            None => self.other = Some(OtherOwner::meet(kv, pair, self.kept.options.ttl).await),
         }
         Ok(OtherOwner::next_check())
     }
@@ -253,7 +253,7 @@ impl Owner {
 
     /// Reports that the key is no longer ours.
     fn lose(&self) {
-        self.common
+        self.kept
             .status
             .send_if_modified(|status| status.state == PersistentState::Present && status.enter(PersistentState::Lost));
     }
@@ -264,27 +264,27 @@ impl Owner {
         if *error.kind() == ErrorKind::Closed {
             return Err(error);
         }
-        tracing::debug!(%error, key = self.common.key, "a persistent lease cannot hold its key; trying again");
+        tracing::debug!(%error, key = self.kept.key, "a persistent lease cannot hold its key; trying again");
         if !Remedy::Restart.ends(&error) {
-            self.common.status.send_modify(|status| status.refused = Some(error));
+            self.kept.status.send_modify(|status| status.refused = Some(error));
         }
         Ok(())
     }
 
     /// Deletes the key and ends the leases.
     async fn give_up(&mut self) -> Result<()> {
-        let common = &self.common;
-        let was_put = common.status.borrow().pair.is_some();
-        if common.options.on_conflict == OnConflict::Reassert && was_put && !self.leases.is_empty() {
+        let kept = &self.kept;
+        let was_put = kept.status.borrow().pair.is_some();
+        if kept.options.on_conflict == OnConflict::Reassert && was_put && !self.leases.is_empty() {
             // Delete the key before revoking the lease, because afterwards the key may belong to another owner.
-            match common.kv.delete_opts(Target::Key(&common.key), DeleteOptions::default()).await {
+            match kept.kv.delete_opts(Target::Key(&kept.key), DeleteOptions::default()).await {
                 Err(error) if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Closed) => return Err(error),
                 _ => {}
             }
         }
         for held in &mut self.leases {
             let Some(lease) = &held.lease else { continue };
-            match common.kv.lease_revoke(lease, CallOptions::default()).await {
+            match kept.kv.lease_revoke(lease, CallOptions::default()).await {
                 Err(error) if !matches!(error.kind(), ErrorKind::LeaseNotFound | ErrorKind::Closed) => {
                     return Err(error);
                 }
@@ -298,7 +298,7 @@ impl Owner {
 impl Drop for Owner {
     fn drop(&mut self) {
         // Enter a final state even if the task was aborted, so that no caller waits forever.
-        self.common.status.send_if_modified(|status| status.enter(PersistentState::Closed));
+        self.kept.status.send_if_modified(|status| status.enter(PersistentState::Closed));
     }
 }
 

@@ -38,7 +38,7 @@ pub(super) enum ClaimOutcome {
 }
 
 /// A request for one job.
-enum Request {
+enum SentRequest {
     /// Reads a parked job.
     Read(Candidate),
     Claim(Box<SentClaim>),
@@ -115,7 +115,7 @@ pub(super) async fn claim_and_finish(queue: &Queue, candidates: Vec<Candidate>, 
         let replies = finishes.split_off(finish_count);
         let mut giving_back = Vec::new();
         for (request, reply) in requests.iter_mut().zip(&replies) {
-            if let (Request::Claim(claim), Err(error)) = (request, reply)
+            if let (SentRequest::Claim(claim), Err(error)) = (request, reply)
                 && error.retry() == Retry::Ambiguous
             {
                 giving_back.extend(claim.give_back());
@@ -129,7 +129,7 @@ pub(super) async fn claim_and_finish(queue: &Queue, candidates: Vec<Candidate>, 
 }
 
 /// Returns the next request for a job with its transaction, or moves a job that must not run now.
-async fn prepare(queue: &Queue, candidate: Candidate) -> Result<ControlFlow<ClaimOutcome, (Request, Txn)>> {
+async fn prepare(queue: &Queue, candidate: Candidate) -> Result<ControlFlow<ClaimOutcome, (SentRequest, Txn)>> {
     let layout = queue.layout();
     let attempts = candidate.attempts();
     if queue.retry_policy().is_exhausted(&candidate) {
@@ -147,7 +147,7 @@ async fn prepare(queue: &Queue, candidate: Candidate) -> Result<ControlFlow<Clai
     }
     if candidate.needs_reading() {
         let txn = layout.read_parked(&candidate);
-        return Ok(ControlFlow::Continue((Request::Read(candidate), txn)));
+        return Ok(ControlFlow::Continue((SentRequest::Read(candidate), txn)));
     }
     let mut lease = leases::take(queue).await?;
     (lease.set_job)(Some(&candidate.id));
@@ -159,7 +159,7 @@ async fn prepare(queue: &Queue, candidate: Candidate) -> Result<ControlFlow<Clai
         before: queue.kv.engine().before_write(queue.ttl),
         _claiming: Arc::clone(&queue.shared.claiming),
     };
-    Ok(ControlFlow::Continue((Request::Claim(Box::new(claim)), txn)))
+    Ok(ControlFlow::Continue((SentRequest::Claim(Box::new(claim)), txn)))
 }
 
 /// Runs conditional transactions on disjoint keys, in one batch if possible and otherwise concurrently. Returns a reply
@@ -241,7 +241,7 @@ pub(super) async fn retry<T, F: Future<Output = Result<T>>>(queue: &Queue, write
     }
 }
 
-impl Request {
+impl SentRequest {
     async fn settle(self, queue: &Queue, reply: Result<TxnReply>) -> Result<ClaimOutcome> {
         match self {
             Self::Claim(claim) => claim.settle(reply).await,

@@ -140,13 +140,13 @@ pub struct Queue {
     /// Whether this clone belongs to a `run_until` call, which retries failed jobs with a backoff.
     is_supervised: bool,
     on_failure: OnFailure<String>,
-    shared: Arc<Shared>,
+    shared: Arc<QueueState>,
 }
 
 /// What the clones of a queue share.
 #[derive(derive_more::Debug)]
-#[debug("Shared {{ leases: {leases:?}, .. }}")]
-struct Shared {
+#[debug("QueueState {{ leases: {leases:?}, .. }}")]
+struct QueueState {
     leases: Arc<Mutex<SpareLeases>>,
     finder: JobFinder,
     contention: next::Contention,
@@ -156,7 +156,7 @@ struct Shared {
     claiming: Arc<()>,
 }
 
-impl Shared {
+impl QueueState {
     fn new(kv: &Handle) -> Arc<Self> {
         Arc::new(Self {
             leases: Arc::default(),
@@ -187,7 +187,7 @@ impl Queue {
             backoff: None,
             is_supervised: false,
             on_failure: OnFailure::default(),
-            shared: Shared::new(kv),
+            shared: QueueState::new(kv),
         }
     }
 
@@ -211,7 +211,7 @@ impl Queue {
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = ttl;
         // Stop sharing state with earlier clones, because their leases have a different TTL.
-        self.shared = Shared::new(&self.kv);
+        self.shared = QueueState::new(&self.kv);
         self
     }
 

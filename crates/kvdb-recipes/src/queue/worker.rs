@@ -186,8 +186,8 @@ impl Queue {
             return Err(Error::invalid(message).with_key(self.name.as_str()));
         }
         self.job_timeout.check(&self.name)?;
-        let probe = self.layout().sample_claim();
-        self.kv.engine().check_leased(&probe, &Bytes::new(), self.ttl)?;
+        let sample_claim = self.layout().sample_claim();
+        self.kv.engine().check_leased(&sample_claim, &Bytes::new(), self.ttl)?;
         report_start(self);
         let supervisor = Supervisor::new(&self.kv, &self.name, self.drain);
         let mut queue = Self { is_supervised: true, ..self.clone() };
@@ -202,7 +202,7 @@ impl Queue {
             Ok(())
         };
         let dispatching = async {
-            supervisor.start(|| self.kv.get(&probe).into_future()).await?;
+            supervisor.start(|| self.kv.get(&sample_claim).into_future()).await?;
             // Grant a lease now to validate the TTL, because only the server knows its limits. The first job reuses this lease.
             if let Some(lease) = supervisor.retry(|| leases::take(&queue)).await? {
                 leases::keep(&queue, lease);

@@ -1,7 +1,7 @@
 //! Runs one member of a set, which acquires and releases its locks according to the plan.
 //!
 //! Members also remove each other when stuck. If a member leaves a free shard in its share unacquired, it becomes a
-//! *suspect*. The others then *probe* the shard by acquiring and releasing it. If the probe succeeds and the suspect
+//! *suspect*. The others then *test* the shard by acquiring and releasing it. If the test succeeds and the suspect
 //! still does not acquire the shard, they break its `members` lock.
 
 use std::collections::BTreeMap;
@@ -34,23 +34,23 @@ use crate::supervisor::{Failure, Order, Ownership, Supervisor, until};
 
 /// How many shards a member acquires concurrently. More requests would only wait for a connection, and could time out.
 /// Shards in a lock delay are counted separately, so that they do not hold up the others.
-const AT_ONCE: usize = 16;
+const MOST_CONCURRENT_LOCKS: usize = 16;
 
-/// How long a suspect has to acquire its shard before the other members probe it.
-const PATIENCE: Duration = Duration::from_secs(3);
+/// How long a suspect has to acquire its shard before the other members test it.
+const TIME_BEFORE_TEST: Duration = Duration::from_secs(3);
 
-/// How long a suspect has to acquire its shard after a probe. This exceeds its backoff between attempts, which is at most 1 s.
-const GRACE: Duration = Duration::from_secs(2);
+/// How long a suspect has to acquire its shard after a test. This exceeds its backoff between attempts, which is at most 1 s.
+const TIME_AFTER_TEST: Duration = Duration::from_secs(2);
 
 /// If a member has to rejoin within this time, it may be slow rather than stuck. It then asks the others to wait longer,
 /// because its shards would otherwise move back and forth forever.
-const SOON: Duration = Duration::from_mins(1);
+const QUICK_REJOIN: Duration = Duration::from_mins(1);
 
 /// How long a member waits for the watch to deliver a new lock before it checks with a read that the lock still exists.
-const UNSEEN: Duration = Duration::from_secs(5);
+const UNSEEN_LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A lock that the member holds or is taking.
-struct Claim {
+struct SeatLock {
     order: watch::Sender<Order>,
     /// `None` while the lock is being taken.
     token: Option<Revision>,
@@ -58,7 +58,7 @@ struct Claim {
     is_seen: bool,
 }
 
-impl Claim {
+impl SeatLock {
     fn give(&self, order: Order) {
         order.give(&self.order);
     }
@@ -75,7 +75,7 @@ struct Member<'a> {
     set: &'a Shards,
     id: String,
     roster: Roster,
-    claims: BTreeMap<Seat, Claim>,
+    locks: BTreeMap<Seat, SeatLock>,
     /// The free shards of its share.
     wanted: Vec<u32>,
     suspects: BTreeMap<Suspect, BoxFuture<'a, Infallible>>,
@@ -122,7 +122,7 @@ where
         set,
         id,
         roster: Roster::new(set),
-        claims: BTreeMap::new(),
+        locks: BTreeMap::new(),
         wanted: Vec::new(),
         suspects: BTreeMap::new(),
         joined: None,
@@ -160,7 +160,7 @@ where
                 options = member.join(peers.take())?;
             }
             let (order, orders) = watch::channel(Order::Keep);
-            member.claims.insert(seat, Claim { order, token: None, is_seen: false });
+            member.locks.insert(seat, SeatLock { order, token: None, is_seen: false });
             taking.push(take(set, supervisor, seat, options.clone(), orders));
         }
         let before = member.roster.revision;
@@ -177,20 +177,20 @@ where
                     member.stop(Err(error), Order::Drop);
                 }
             },
-            Some((seat, taken)) = taking.next() => match (taken, member.claims.get_mut(&seat)) {
-                (Ok(Some(lock)), Some(claim)) => {
-                    claim.token = Some(LockGuard::fencing_token(&lock));
-                    let lock = Ownership { owned: Arc::new(lock), order: claim.order.clone() };
-                    holding.push(hold(set, supervisor, seat, lock, work));
+            Some((seat, taken)) = taking.next() => match (taken, member.locks.get_mut(&seat)) {
+                (Ok(Some(guard)), Some(lock)) => {
+                    lock.token = Some(LockGuard::fencing_token(&guard));
+                    let ownership = Ownership { owned: Arc::new(guard), order: lock.order.clone() };
+                    holding.push(hold(set, supervisor, seat, ownership, work));
                     if seat == Seat::Members { member.steer(before) } else { member.drop_broken(before) }
                 }
                 (Err(error), _) => {
-                    member.claims.remove(&seat);
+                    member.locks.remove(&seat);
                     member.stop(Err(error), Order::Drain);
                 }
-                _ => drop(member.claims.remove(&seat)),
+                _ => drop(member.locks.remove(&seat)),
             },
-            Some(seat) = releasing.next() => drop(member.claims.remove(&seat)),
+            Some(seat) = releasing.next() => drop(member.locks.remove(&seat)),
             Some(broken) = checking.next() => member.drop_all(&broken),
             () = poll_fn(|context| {
                 member.suspects.values_mut().for_each(|removal| _ = removal.poll_unpin(context));
@@ -199,7 +199,7 @@ where
             // Poll this branch last, because busy work can exhaust the task's coop budget.
             Some((seat, lock)) = holding.next() => releasing.push(Ownership::release(lock).map(move |()| seat)),
         }
-        if member.claims.is_empty()
+        if member.locks.is_empty()
             && let Some(end) = member.end.take()
         {
             return end;
@@ -217,28 +217,30 @@ impl Member<'_> {
     fn stop(&mut self, result: Result<()>, order: Order) {
         self.end.get_or_insert(result);
         self.suspects.clear();
-        self.claims.values().for_each(|claim| claim.give(order));
+        self.locks.values().for_each(|lock| lock.give(order));
     }
 
     /// Returns the fencing token of the `members` lock, or `None` if this member does not hold it or is giving it up.
     fn token(&self) -> Option<Revision> {
-        self.claims.get(&Seat::Members).filter(|claim| *claim.order.borrow() == Order::Keep)?.token
+        self.locks.get(&Seat::Members).filter(|lock| *lock.order.borrow() == Order::Keep)?.token
     }
 
     fn next_seat(&self) -> Option<Seat> {
         let wanted = self.wanted.iter().filter(|_| self.token().is_some()).map(|shard| Seat::Shard(*shard));
         let mut seats = [Seat::Members].into_iter().chain(wanted);
         let is_delayed = |seat: &Seat| self.roster.delayed.contains(seat);
-        let taking = self.claims.iter().filter(|(_, claim)| claim.token.is_none());
+        let taking = self.locks.iter().filter(|(_, lock)| lock.token.is_none());
         let delayed = taking.clone().filter(|(seat, _)| is_delayed(seat)).count();
         let open = taking.count() - delayed;
-        let has_room = |seat: &Seat| *seat == Seat::Members || AT_ONCE > if is_delayed(seat) { delayed } else { open };
-        seats.find(|seat| has_room(seat) && !self.claims.contains_key(seat)).filter(|_| self.end.is_none())
+        let has_room = |seat: &Seat| {
+            *seat == Seat::Members || MOST_CONCURRENT_LOCKS > if is_delayed(seat) { delayed } else { open }
+        };
+        seats.find(|seat| has_room(seat) && !self.locks.contains_key(seat)).filter(|_| self.end.is_none())
     }
 
     /// Starts a new membership, and returns the options for its locks.
     fn join(&mut self, peers: Option<usize>) -> Result<LockOptions> {
-        let is_soon = self.joined.replace(Instant::now()).is_some_and(|joined| joined.elapsed() < SOON);
+        let is_soon = self.joined.replace(Instant::now()).is_some_and(|joined| joined.elapsed() < QUICK_REJOIN);
         self.slow = is_soon.then(|| self.slow.map_or(5, |slow| (2 * slow).min(20)));
         lock_options(self.set, &self.id, self.slow, peers)
     }
@@ -246,14 +248,14 @@ impl Member<'_> {
     /// Drops the locks that are missing from the roster. `before` is the roster's revision at the previous call.
     fn drop_broken(&mut self, before: Revision) {
         let now = self.roster.revision;
-        for (seat, claim) in &mut self.claims {
-            let Some(token) = claim.token else { continue };
+        for (seat, lock) in &mut self.locks {
+            let Some(token) = lock.token else { continue };
             let is_there = self.roster.queue_has(*seat, token);
             // The revision goes back when the store is restored.
-            if !is_there && (claim.is_seen || now >= token || now < before) {
-                claim.give(Order::Drop);
+            if !is_there && (lock.is_seen || now >= token || now < before) {
+                lock.give(Order::Drop);
             }
-            claim.is_seen |= is_there;
+            lock.is_seen |= is_there;
         }
     }
 
@@ -263,15 +265,15 @@ impl Member<'_> {
         if self.set.kv.capabilities().contains(Capabilities::ORDERED_UPDATES) {
             return BTreeMap::new();
         }
-        let unseen = self.claims.iter().filter(|(_, claim)| !claim.is_seen && *claim.order.borrow() != Order::Drop);
-        unseen.filter_map(|(seat, claim)| Some((*seat, claim.token?))).collect()
+        let unseen = self.locks.iter().filter(|(_, lock)| !lock.is_seen && *lock.order.borrow() != Order::Drop);
+        unseen.filter_map(|(seat, lock)| Some((*seat, lock.token?))).collect()
     }
 
     /// Drops the locks that have these tokens.
     fn drop_all(&self, tokens: &BTreeMap<Seat, Revision>) {
         for (seat, token) in tokens {
-            if let Some(claim) = self.claims.get(seat).filter(|claim| claim.token == Some(*token)) {
-                claim.give(Order::Drop);
+            if let Some(lock) = self.locks.get(seat).filter(|lock| lock.token == Some(*token)) {
+                lock.give(Order::Drop);
             }
         }
     }
@@ -283,11 +285,11 @@ impl Member<'_> {
             self.stop(Err(error), Order::Drain);
         }
         // Cancel acquisitions that have lost the race, because they would wait for as long as the winner lives.
-        for (seat, claim) in &self.claims {
-            if claim.token.is_none()
+        for (seat, lock) in &self.locks {
+            if lock.token.is_none()
                 && matches!(seat, Seat::Shard(shard) if self.roster.has_other_owner(*shard, &self.id))
             {
-                claim.give(Order::Drain);
+                lock.give(Order::Drain);
             }
         }
         self.wanted.clear();
@@ -301,7 +303,7 @@ impl Member<'_> {
             if member == self.id {
                 self.wanted.extend(free);
                 let is_surplus = |seat| matches!(seat, Seat::Shard(shard) if shards.binary_search(&shard).is_err());
-                self.claims.iter().filter(|(seat, _)| is_surplus(**seat)).for_each(|(_, it)| it.give(Order::Drain));
+                self.locks.iter().filter(|(seat, _)| is_surplus(**seat)).for_each(|(_, it)| it.give(Order::Drain));
             } else if let Some(shard) = free.next() {
                 let suspect = Suspect { token, shard };
                 let removal =
@@ -359,13 +361,13 @@ async fn take(
             taken => taken.map(Some),
         }
     };
-    let mut patiently = pin!(supervisor.retry(attempt).map(|taken| taken.map(Option::flatten)));
+    let mut retrying = pin!(supervisor.retry(attempt).map(|taken| taken.map(Option::flatten)));
     tokio::select! {
         biased;
         () = until(&orders, Order::Drain) => cancel.send_replace(true),
-        taken = &mut patiently => return (seat, taken),
+        taken = &mut retrying => return (seat, taken),
     };
-    (seat, patiently.await)
+    (seat, retrying.await)
 }
 
 /// Keeps a lock until it is lost or has drained.
@@ -389,9 +391,9 @@ where
     (seat, lock)
 }
 
-/// Sleeps for [`UNSEEN`], and then returns the locks in `tokens` that no longer exist. Returns an empty map if the read fails.
+/// Sleeps for [`UNSEEN_LOCK_TIMEOUT`], and then returns the locks in `tokens` that no longer exist. Returns an empty map if the read fails.
 async fn find_broken(set: &Shards, mut tokens: BTreeMap<Seat, Revision>) -> BTreeMap<Seat, Revision> {
-    sleep(UNSEEN).await;
+    sleep(UNSEEN_LOCK_TIMEOUT).await;
     let Ok(locks) = set.kv.engine().locks_below(&set.name).await else { return BTreeMap::new() };
     let mut roster = Roster::new(set);
     roster.apply(locks);
@@ -399,19 +401,19 @@ async fn find_broken(set: &Shards, mut tokens: BTreeMap<Seat, Revision>) -> BTre
     tokens
 }
 
-/// Removes a suspect from the set if it does not acquire a shard that a probe can acquire. The suspect keeps the shards
+/// Removes a suspect from the set if it does not acquire a shard that this member can acquire in a test. The suspect keeps the shards
 /// that it holds.
 ///
 /// The caller drops this future when the suspect acquires the shard or leaves the set.
 async fn remove_if_stuck(set: &Shards, suspect: Suspect, slow: Option<u8>) -> Infallible {
-    sleep(PATIENCE + Duration::from_secs(slow.unwrap_or(0).into())).await;
+    sleep(TIME_BEFORE_TEST + Duration::from_secs(slow.unwrap_or(0).into())).await;
     loop {
-        // The probe fails during an outage, a lock delay or a recovery delay. It runs as a separate task, so that it
+        // The test fails during an outage, a lock delay or a recovery delay. It runs as a separate task, so that it
         // releases the shard even if this member gets stuck.
-        let probed = set.kv.engine().runtime().spawn(probe(set.clone(), suspect.shard)).await;
-        sleep(GRACE).await;
+        let tested = set.kv.engine().runtime().spawn(test_shard(set.clone(), suspect.shard)).await;
+        sleep(TIME_AFTER_TEST).await;
         let members = Seat::Members.lock_name(&set.name);
-        if let Ok(Ok(())) = probed
+        if let Ok(Ok(())) = tested
             && let Ok(true) = LockInspector::new(&set.kv).break_lock(&members, suspect.token).await
         {
             tracing::warn!(
@@ -425,7 +427,7 @@ async fn remove_if_stuck(set: &Shards, suspect: Suspect, slow: Option<u8>) -> In
 }
 
 /// Takes a shard without waiting, and releases it.
-async fn probe(set: Shards, shard: u32) -> Result<()> {
+async fn test_shard(set: Shards, shard: u32) -> Result<()> {
     let options = with!(lock_options(&set, "", None, None)?, wait = Some(Duration::ZERO));
     set.kv.lock_opts(&Seat::Shard(shard).lock_name(&set.name), options).await?.release().await
 }

@@ -38,8 +38,8 @@ impl Seat {
 pub(super) struct Record {
     /// The number of shards.
     pub(super) of: u32,
-    /// A random id that differs for each call to `run`. Empty for a *probe*, which holds a shard briefly without running
-    /// its work.
+    /// A random id that differs for each call to `run`. Empty while a member *tests* a shard, that is, holds it briefly
+    /// without running its work.
     pub(super) member: String,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(super) address: String,
@@ -65,7 +65,7 @@ pub(super) struct Roster {
     name: String,
     count: u32,
     pub(super) revision: Revision,
-    /// The holders and waiters of each occupied seat, excluding probes.
+    /// The holders and waiters of each occupied seat, excluding those that only test a shard.
     seats: BTreeMap<Seat, Vec<Occupant>>,
     /// The seats that cannot be acquired because of a lock delay.
     pub(super) delayed: BTreeSet<Seat>,

@@ -1,4 +1,4 @@
-//! Finds out what a comparison would destroy, before it writes anything.
+//! An *assessment* finds out what a comparison would destroy, before the comparison writes anything.
 
 use std::collections::BTreeSet;
 
@@ -59,7 +59,7 @@ pub(super) struct Expectation {
     pub(super) missing_copy: MissingCopy,
 }
 
-/// What it means if the target lacks a key that the source claims to have had since before the position.
+/// What it means if the target lacks a key whose revision in the source is older than the position.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum MissingCopy {
     /// Another writer has deleted the copy.
@@ -72,7 +72,7 @@ pub(super) enum MissingCopy {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Survey {
+pub(super) struct Assessment {
     /// The damage to all keys, and to those of other writers.
     pub(super) all: Damage,
     pub(super) foreign: Damage,
@@ -86,31 +86,31 @@ pub(super) struct Survey {
     pub(super) unexplained: Option<String>,
 }
 
-impl Survey {
+impl Assessment {
     pub(super) async fn of(mut preview: MirrorPreview<'_>, expected: Expectation) -> Result<Self> {
         // Leave the warning about skipped keys to the comparison that follows.
         preview.silence();
-        let mut survey = Self::default();
+        let mut assessment = Self::default();
         while let Some(difference) = preview.next_difference().await? {
-            survey.look_for_loss(&difference, expected);
+            assessment.look_for_loss(&difference, expected);
             let Difference { change, source, target } = difference;
             let is_written_anyway = |pair: &KvPair| pair.is_leased() && preview.leased.policy == Policy::Expire;
-            survey.is_incomplete |= source.is_some_and(|source| !is_written_anyway(&source));
+            assessment.is_incomplete |= source.is_some_and(|source| !is_written_anyway(&source));
             let Some(target) = target else { continue };
             if change.foreign {
-                survey.foreign_revisions.insert(target.modified_index);
+                assessment.foreign_revisions.insert(target.modified_index);
                 if change.action == MirrorAction::Delete && !expected.is_exact {
                     continue;
                 }
-                survey.foreign.add(&change.key, change.action);
+                assessment.foreign.add(&change.key, change.action);
             }
-            survey.all.add(&change.key, change.action);
+            assessment.all.add(&change.key, change.action);
         }
-        survey.foreign_revisions.append(&mut preview.spared);
-        Ok(survey)
+        assessment.foreign_revisions.append(&mut preview.spared);
+        Ok(assessment)
     }
 
-    /// Notes if the source claims a write that the mirror would have copied.
+    /// Notes if the source has a write that is old enough to have been copied, although the target lacks it.
     fn look_for_loss(&mut self, difference: &Difference, expected: Expectation) {
         let since = |source: &KvPair| match difference.target {
             None if expected.has_every_key => source.created_index,
