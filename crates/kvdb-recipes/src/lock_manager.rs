@@ -11,7 +11,6 @@
 //! handle is closed, it comes while the lease is being revoked.
 
 use std::collections::HashMap;
-use std::fmt;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -19,7 +18,7 @@ use kvdb_core::for_recipes::{Requeue, with};
 use kvdb_core::{Error, ErrorKind, Fence, Handle, IntoValue, Kvdb, LockGuard, LockOptions, Operation, Result};
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use tokio::task::AbortHandle;
+use tokio_util::task::AbortOnDropHandle;
 
 /// Creates locks that share a root directory and a value.
 ///
@@ -75,13 +74,7 @@ impl LockManager {
     /// Creates a [`ManagedLock`] with the given name, without acquiring it or contacting the store.
     #[must_use]
     pub fn create(&self, name: &str) -> ManagedLock {
-        ManagedLock {
-            kv: self.kv.clone(),
-            name: format!("{}/{name}", self.root),
-            options: self.options.clone(),
-            reservations: Arc::clone(&self.reservations),
-            held: Mutex::default(),
-        }
+        ManagedLock { manager: self.clone(), name: format!("{}/{name}", self.root), held: Mutex::default() }
     }
 }
 
@@ -130,27 +123,31 @@ impl Reservation {
 /// assert!(!lock.is_locked() && loss.is_lost());
 /// # Ok(()) }
 /// ```
+#[derive(derive_more::Debug)]
+#[debug("ManagedLock {{ name: {name:?}, locked: {}, .. }}", self.is_locked())]
 pub struct ManagedLock {
-    kv: Handle,
+    manager: LockManager,
     name: String,
-    options: LockOptions,
-    reservations: Arc<Reservations>,
     held: Mutex<Option<Held>>,
 }
 
 /// A held lock. Dropping it reports the loss, then releases the lock in the background.
 struct Held {
+    _task: AbortOnDropHandle<()>,
     lock: Arc<LockGuard>,
     is_lost: watch::Sender<bool>,
-    task: AbortHandle,
     _reservation: Arc<Reservation>,
 }
 
 impl Drop for Held {
     fn drop(&mut self) {
         self.is_lost.send_replace(true);
-        self.task.abort();
     }
+}
+
+async fn report_loss(lock: Arc<LockGuard>, is_lost: watch::Sender<bool>) {
+    lock.lost().await;
+    is_lost.send_replace(true);
 }
 
 impl ManagedLock {
@@ -165,26 +162,20 @@ impl ManagedLock {
     /// # Cancel safety
     /// Dropping the future cancels the request and leaves nothing behind that blocks other waiters.
     pub async fn acquire(&self) -> Result<LockLoss> {
-        let reservation = self.reservations.reserve(&self.name).ok_or_else(|| {
+        let LockManager { kv, options, reservations, .. } = &self.manager;
+        let reservation = reservations.reserve(&self.name).ok_or_else(|| {
             Error::new(ErrorKind::LockHeld, "this lock manager holds the lock or waits for it already; unlock it first")
                 .with_operation(Operation::Lock)
                 .with_key(&self.name)
         })?;
-        Ok(self.hold(self.kv.lock_opts(&self.name, self.options.clone()).await?, reservation))
-    }
-
-    fn hold(&self, lock: LockGuard, reservation: Arc<Reservation>) -> LockLoss {
-        let (lock, (is_lost, receiver)) = (Arc::new(lock), watch::channel(false));
+        let lock = Arc::new(kv.lock_opts(&self.name, options.clone()).await?);
         reservation.0.get_or_init(|| Arc::downgrade(&lock));
-        let (watched, sender) = (Arc::clone(&lock), is_lost.clone());
-        let task = self.kv.engine().runtime().spawn(async move {
-            watched.lost().await;
-            sender.send_replace(true);
-        });
-        let loss = LockLoss { is_lost: receiver, lock: Arc::downgrade(&lock) };
+        let is_lost = watch::Sender::new(false);
+        let loss = LockLoss { is_lost: is_lost.subscribe(), lock: Arc::downgrade(&lock) };
+        let task = AbortOnDropHandle::new(kv.engine().runtime().spawn(report_loss(Arc::clone(&lock), is_lost.clone())));
         // Any guard that this replaces has already lost its lock.
-        drop(self.held.lock().replace(Held { lock, is_lost, task: task.abort_handle(), _reservation: reservation }));
-        loss
+        drop(self.held.lock().replace(Held { _task: task, lock, is_lost, _reservation: reservation }));
+        Ok(loss)
     }
 
     /// Notifies the [`LockLoss`] and then releases the lock. Unlocking a lock that is not held is not an error.
@@ -216,15 +207,6 @@ impl ManagedLock {
     #[must_use]
     pub fn fence(&self) -> Option<Fence> {
         self.held.lock().as_ref().filter(|held| held.lock.is_held()).map(|held| held.lock.fence())
-    }
-}
-
-impl fmt::Debug for ManagedLock {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ManagedLock")
-            .field("name", &self.name)
-            .field("locked", &self.is_locked())
-            .finish_non_exhaustive()
     }
 }
 

@@ -4,7 +4,6 @@
 //! alive and determines the timing and loss behaviour. A crashed member leaves the group within its TTL (10 s by
 //! default) plus the store's slack. After an interruption, a member rejoins automatically.
 
-use std::convert::Infallible;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
@@ -120,7 +119,7 @@ impl Membership {
     /// Returns the same errors as [`watch_prefix`].
     pub fn watch(&self) -> Result<MembershipWatch> {
         let len = directory(&self.group).len();
-        let decode = move |pair: &KvPair| Ok::<_, Infallible>((pair.key.clone(), record(pair, len)));
+        let decode = move |pair: &KvPair| Ok::<_, !>((pair.key.clone(), record(pair, len)));
         watch_prefix(&self.kv, &self.group, decode).map(MembershipWatch)
     }
 }

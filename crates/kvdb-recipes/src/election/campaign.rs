@@ -1,7 +1,6 @@
 //! A candidate in an election. Its task acquires the election's lock, reports when it leads, and campaigns again after
 //! a loss.
 
-use std::fmt;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -17,7 +16,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 /// The maximum number of events in one round: `Candidate`, `Leader`, `Lost` and an error. The task starts the next
 /// round only after all of them have been read.
-const EVENTS: usize = 4;
+const EVENTS_PER_ROUND: usize = 4;
 
 /// A change in a candidate's state. See [`Campaign`] for an example.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -69,7 +68,9 @@ pub enum ElectionEvent {
 /// for every write that only the leader may make.
 ///
 /// The campaign keeps running while the store is unreachable. It ends when you resign or drop it.
+#[derive(derive_more::Debug)]
 #[must_use = "the candidate resigns when this is dropped"]
+#[debug("Campaign {{ leads: {:?}, .. }}", *leadership.leads.lock())]
 pub struct Campaign {
     /// Aborting the task drops its pending lock call or its guard, either of which leaves the lock queue in the background.
     _task: AbortOnDropHandle<()>,
@@ -98,7 +99,7 @@ struct Leadership {
 
 impl Campaign {
     pub(super) fn start(kv: &Handle, name: &str, mut options: LockOptions) -> Self {
-        let (sender, events) = mpsc::channel(EVENTS);
+        let (sender, events) = mpsc::channel(EVENTS_PER_ROUND);
         let (resigned, is_resigned) = watch::channel(false);
         let (running, ended) = watch::channel(());
         let leadership = Arc::new(Leadership::default());
@@ -247,12 +248,6 @@ impl Stream for Campaign {
     }
 }
 
-impl fmt::Debug for Campaign {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Campaign").field("leads", &*self.leadership.leads.lock()).finish_non_exhaustive()
-    }
-}
-
 /// The state of the campaign's background task.
 struct Candidate {
     leadership: Arc<Leadership>,
@@ -267,14 +262,12 @@ impl Candidate {
         let resigned = self.options.cancellation.clone();
         loop {
             // Wait until the app has read all events, so that the app cannot lead again without noticing the loss.
-            let mut places = tokio::select! {
+            let places = tokio::select! {
                 biased;
                 () = resigned.cancelled() => return,
-                places = self.events.reserve_many(EVENTS) => match places {
-                    Ok(places) => places,
-                    Err(_) => return,
-                },
+                places = self.events.reserve_many(EVENTS_PER_ROUND) => places,
             };
+            let Ok(mut places) = places else { return };
             let mut send = |event| {
                 if let Some(place) = places.next() {
                     place.send(event);

@@ -540,17 +540,16 @@ impl OnceTurn {
                 Ok(Some(record)) if record.number >= self.number => {
                     return Err(doubt(failed.unwrap_or_else(changed_record)));
                 }
-                Ok(record) => known = record.map_or(Revision::ZERO, |record| record.revision),
-                Err(error) if !may_retry(&error) => return Err(doubt(error)),
-                Err(_) => {
-                    backoff.pause().await;
-                    continue;
+                Ok(record) => {
+                    known = record.map_or(Revision::ZERO, |record| record.revision);
+                    if let Some(error) = failed.filter(|error| !may_retry(error)) {
+                        return Err(error);
+                    }
                 }
+                Err(error) if !may_retry(&error) => return Err(doubt(error)),
+                Err(_) => {}
             }
-            match failed {
-                Some(error) if !may_retry(&error) => return Err(error),
-                _ => backoff.pause().await,
-            }
+            backoff.pause().await;
         };
         self.recorded.get_or_init(|| revision);
         Ok(())

@@ -10,7 +10,6 @@
 //! After `close` has returned, the key is gone. After a drop it is deleted in the background. After a crash or a broken
 //! connection, it expires within the TTL plus the store's slack.
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -121,6 +120,8 @@ impl PersistentLeaseOptions {
 /// A persistent lease holds its own clone of the handle, so it keeps running if you drop yours. Closing the handle
 /// stops it.
 #[must_use = "the key is deleted when its persistent lease is dropped"]
+#[derive(derive_more::Debug)]
+#[debug("PersistentLease {{ key: {:?}, options: {:?}, state: {:?}, .. }}", kept.key, kept.options, self.state())]
 pub struct PersistentLease {
     /// Aborting the task revokes its leases in the background, which deletes the key.
     _task: AbortOnDropHandle<()>,
@@ -281,15 +282,5 @@ impl PersistentLease {
 impl KeptKey {
     fn explain(&self, error: kvdb_core::Error) -> kvdb_core::Error {
         error.with_operation(Operation::Put).with_key(self.key.as_str()).with_backend(self.kv.info().backend)
-    }
-}
-
-impl fmt::Debug for PersistentLease {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("PersistentLease")
-            .field("key", &self.kept.key)
-            .field("options", &self.kept.options)
-            .field("state", &self.state())
-            .finish_non_exhaustive()
     }
 }

@@ -16,28 +16,18 @@ pub(super) struct Observed {
     /// The revision of the last known change. Older events are ignored, because they are duplicates or have been
     /// superseded.
     at: Revision,
-    /// Whether the watch has delivered its initial state.
-    whole: bool,
+    /// Whether the watch has delivered its initial state, so that `pair` shows whether the key exists.
+    pub(super) is_whole: bool,
     /// When to read the key again. This is set if one of our calls has returned the pair but the watch has not
     /// delivered it. Without `ORDERED_UPDATES`, a watch misses a put and its deletion if both happen between two events
     /// (contract 7.6).
-    unseen: Option<Instant>,
+    pub(super) reread_at: Option<Instant>,
 }
 
 impl Observed {
-    /// Returns whether the initial state has arrived, so that `pair` shows whether the key exists.
-    pub(super) const fn is_whole(&self) -> bool {
-        self.whole
-    }
-
-    /// Returns when the key must be read again, if ever.
-    pub(super) const fn reread_at(&self) -> Option<Instant> {
-        self.unseen
-    }
-
     /// Schedules another read after a failed one.
     pub(super) fn reread_later(&mut self) {
-        self.unseen = self.unseen.map(|_| Instant::now() + SHOWN_WITHIN);
+        self.reread_at = self.reread_at.map(|_| Instant::now() + SHOWN_WITHIN);
     }
 
     /// Applies an item of the watch.
@@ -45,7 +35,7 @@ impl Observed {
         if let Step::Event(Event::Put(pair) | Event::Delete(pair)) = &step
             && pair.modified_index >= self.at
         {
-            self.unseen = None;
+            self.reread_at = None;
         }
         match step {
             Step::Begin => *self = Self::default(),
@@ -58,14 +48,14 @@ impl Observed {
                 self.at = pair.modified_index;
                 self.pair = None;
             }
-            Step::Event(Event::Synced(_)) => self.whole = true,
+            Step::Event(Event::Synced(_)) => self.is_whole = true,
             Step::Event(_) => {}
         }
     }
 
     /// Applies the result of our own call.
     pub(super) fn reply(&mut self, found: Option<KvPair>) {
-        self.unseen = found.as_ref().map(|_| Instant::now() + SHOWN_WITHIN);
+        self.reread_at = found.as_ref().map(|_| Instant::now() + SHOWN_WITHIN);
         if let Some(pair) = &found {
             self.at = pair.modified_index;
         }
@@ -87,11 +77,11 @@ mod tests {
     fn the_state_is_unknown_before_the_current_state_was_delivered() {
         let mut observed = Observed::default();
         observed.take(Step::Event(Event::Put(pair(3))));
-        assert!(!observed.is_whole());
+        assert!(!observed.is_whole);
         observed.take(Step::Event(Event::Synced(3.into())));
-        assert!(observed.is_whole());
+        assert!(observed.is_whole);
         observed.take(Step::Begin);
-        assert!(!observed.is_whole() && observed.pair.is_none());
+        assert!(!observed.is_whole && observed.pair.is_none());
     }
 
     #[test]
@@ -110,11 +100,11 @@ mod tests {
         let mut observed = Observed::default();
         observed.reply(Some(pair(7)));
         observed.take(Step::Event(Event::Put(pair(6))));
-        assert!(observed.reread_at().is_some());
+        assert!(observed.reread_at.is_some());
         observed.take(Step::Event(Event::Put(pair(7))));
-        assert!(observed.reread_at().is_none() && observed.pair == Some(pair(7)));
+        assert!(observed.reread_at.is_none() && observed.pair == Some(pair(7)));
         observed.reply(Some(pair(8)));
         observed.reply(None);
-        assert!(observed.reread_at().is_none() && observed.pair.is_none());
+        assert!(observed.reread_at.is_none() && observed.pair.is_none());
     }
 }

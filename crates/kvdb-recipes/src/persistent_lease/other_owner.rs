@@ -8,7 +8,7 @@ use kvdb_core::{CallOptions, ErrorKind, GetOptions, Handle, KvPair, Kvdb, Revisi
 use tokio::time::Instant;
 
 /// How often the other owner's lease is checked.
-const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Stores round the remaining time of a lease. etcd rounds down to whole seconds.
 const ROUNDING: Duration = Duration::from_secs(1);
 
@@ -49,11 +49,6 @@ impl OtherOwner {
             full_readings: u32::from(reading.is_some_and(|reading| reading.is_full)),
             end: met + ttl * 2 + kv.limits().ttl_slack,
         }
-    }
-
-    /// Returns the time of the next check.
-    pub(super) fn next_check() -> Instant {
-        Instant::now() + CHECK_INTERVAL
     }
 
     /// Returns whether the key has been rewritten since the first check, or its lease has been renewed twice.

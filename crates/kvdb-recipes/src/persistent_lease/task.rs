@@ -13,8 +13,8 @@ use kvdb_core::{
 use tokio::time::Instant;
 
 use super::observed::Observed;
-use super::other_owner::OtherOwner;
-use super::state::PersistentState;
+use super::other_owner::{CHECK_INTERVAL, OtherOwner};
+use super::state::{PersistentState, Status};
 use super::{KeptKey, OnConflict};
 
 /// How many recent leases to remember. A lease that we consider lost may survive in the store for up to one TTL.
@@ -58,7 +58,7 @@ impl Owner {
             biased;
             _ = closing.wait_for(|closing| *closing) => None,
             () = kept.kv.engine().until_closed() => return,
-            error = self.hold() => Some(error),
+            Err(error) = self.hold() => Some(error),
         };
         let left = match ended {
             None => self.give_up().await.err(),
@@ -78,20 +78,14 @@ impl Owner {
     }
 
     /// Keeps the key alive, replacing its lease whenever the lease is lost. Returns only on a fatal error.
-    async fn hold(&mut self) -> Error {
+    async fn hold(&mut self) -> Result<!> {
         let kept = Arc::clone(&self.kept);
         loop {
-            let (lease, sent) = match self.grant().await {
-                Ok(granted) => granted,
-                Err(error) => return error,
-            };
-            let tended = tokio::select! {
+            let (lease, sent) = self.grant().await?;
+            tokio::select! {
                 biased;
-                () = kept.kv.engine().keep_until_lost(&lease.id, lease.ttl, sent) => Ok(()),
-                tended = self.tend(&lease.id) => tended,
-            };
-            if let Err(error) = tended {
-                return error;
+                () = kept.kv.engine().keep_until_lost(&lease.id, lease.ttl, sent) => {}
+                tended = self.tend(&lease.id) => tended?,
             }
             self.lose();
         }
@@ -125,7 +119,7 @@ impl Owner {
         let mut wanted = kept.wanted.subscribe();
         let mut observed = Observed::default();
         loop {
-            if observed.reread_at().is_some_and(|at| at <= Instant::now()) {
+            if observed.reread_at.is_some_and(|at| at <= Instant::now()) {
                 self.read(&mut observed).await?;
             }
             let check_at = match self.settle(&mut observed, lease).await? {
@@ -133,7 +127,7 @@ impl Owner {
                 Then::CheckAgain(at) => Some(at),
                 Then::Wait => None,
             };
-            let check_at = check_at.into_iter().chain(observed.reread_at()).min();
+            let check_at = check_at.into_iter().chain(observed.reread_at).min();
             tokio::select! {
                 biased;
                 step = follow.next() => match step {
@@ -150,15 +144,12 @@ impl Owner {
 
     /// Compares the key with its wanted state and writes it if needed.
     async fn settle(&mut self, observed: &mut Observed, lease: &LeaseId) -> Result<Then> {
-        if !observed.is_whole() {
+        if !observed.is_whole {
             return Ok(Then::Wait);
         }
         let kept = Arc::clone(&self.kept);
         let wanted = kept.wanted.borrow().clone();
-        let (number, state, was_put) = {
-            let status = kept.status.borrow();
-            (status.number, status.state, status.pair.is_some())
-        };
+        let Status { number, state, .. } = *kept.status.borrow();
         let current = observed.pair.as_ref().is_some_and(|pair| pair.lease.as_ref() == Some(lease));
         if let Some(pair) = observed.pair.as_ref().filter(|pair| current && pair.value == wanted.value) {
             if state != PersistentState::Present || number != wanted.number {
@@ -176,7 +167,7 @@ impl Owner {
                 (OnConflict::Reassert, _) => None,
                 (OnConflict::Yield, _) => Some(Then::Wait),
                 (OnConflict::Fail, _) => return Err(taken(pair)),
-                (OnConflict::Claim | OnConflict::TakeOver, leased) if was_put => leased.then_some(Then::Wait),
+                (OnConflict::Claim | OnConflict::TakeOver, leased) if self.was_put() => leased.then_some(Then::Wait),
                 (OnConflict::TakeOver, _) => None,
                 (OnConflict::Claim, true) => Some(Then::CheckAgain(self.check_owner(pair).await?)),
                 (OnConflict::Claim, false) => return Err(taken(pair)),
@@ -244,7 +235,11 @@ impl Owner {
             }
             None => self.other = Some(OtherOwner::meet(kv, pair, self.kept.options.ttl).await),
         }
-        Ok(OtherOwner::next_check())
+        Ok(Instant::now() + CHECK_INTERVAL)
+    }
+
+    fn was_put(&self) -> bool {
+        self.kept.status.borrow().pair.is_some()
     }
 
     fn is_ours(&self, pair: &KvPair) -> bool {
@@ -274,8 +269,7 @@ impl Owner {
     /// Deletes the key and ends the leases.
     async fn give_up(&mut self) -> Result<()> {
         let kept = &self.kept;
-        let was_put = kept.status.borrow().pair.is_some();
-        if kept.options.on_conflict == OnConflict::Reassert && was_put && !self.leases.is_empty() {
+        if kept.options.on_conflict == OnConflict::Reassert && self.was_put() && !self.leases.is_empty() {
             // Delete the key before revoking the lease, because afterwards the key may belong to another owner.
             match kept.kv.delete_opts(Target::Key(&kept.key), DeleteOptions::default()).await {
                 Err(error) if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Closed) => return Err(error),

@@ -28,6 +28,7 @@ mod task;
 mod tree;
 
 use records::Records;
+use task::Publisher;
 
 /// The decoded contents of a directory at one revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,14 +49,16 @@ pub struct PrefixState<K, V> {
 }
 
 /// A stream of a directory's decoded contents. Returned by [`watch_prefix`].
+#[derive(derive_more::Debug)]
 #[must_use = "the watch ends when it is dropped"]
+#[debug("PrefixWatch {{ finished: {}, .. }}", task.is_finished())]
 pub struct PrefixWatch<K, V> {
     task: AbortOnDropHandle<()>,
     states: BoxStream<'static, Result<PrefixState<K, V>>>,
 }
 
 /// The data that the task and the reader share. The lock is held only to apply changes or to copy the records.
-struct Common<K, V> {
+struct Published<K, V> {
     stage: Mutex<Stage<K, V>>,
     /// Counts the published updates, and wakes the reader on each one.
     updates: watch::Sender<u64>,
@@ -127,14 +130,23 @@ where
     F: Fn(&KvPair) -> Result<(K, V), E> + Send + 'static,
 {
     kv.engine().check_target(keys.target())?;
-    let common = Arc::new(Common {
+    let published = Arc::new(Published {
         stage: Mutex::new(Stage { records: Records::default(), resynced: false, ended: None }),
         updates: watch::Sender::new(0),
     });
-    let updates = common.updates.subscribe();
-    let follow = task::run(kv.clone(), keys, decode, task::Publisher { common: Arc::clone(&common), error: None });
-    let task = kv.engine().runtime().spawn(follow);
-    Ok(PrefixWatch { states: states(common, updates).fuse().boxed(), task: AbortOnDropHandle::new(task) })
+    let updates = published.updates.subscribe();
+    let decode = Box::new(move |pair: &KvPair| decode(pair).map_err(|error| error.to_string()));
+    let publisher = Publisher::new(kv, Arc::clone(&published), decode);
+    let task = kv.engine().runtime().spawn(publisher.run(kv.clone(), keys));
+    let states = stream::unfold(Some((published, updates)), |reader| async {
+        let (published, mut updates) = reader?;
+        // This cannot fail: the sender is in `published`.
+        updates.changed().await.ok()?;
+        let state = published.read(&mut updates);
+        let rest = state.is_ok().then_some((published, updates));
+        Some((state, rest))
+    });
+    Ok(PrefixWatch { states: states.fuse().boxed(), task: AbortOnDropHandle::new(task) })
 }
 
 impl<K: Send + Sync + 'static, V: Send + Sync + 'static> PrefixWatch<K, V> {
@@ -171,38 +183,16 @@ impl<K, V> Stream for PrefixWatch<K, V> {
     }
 }
 
-impl<K, V> fmt::Debug for PrefixWatch<K, V> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("PrefixWatch").field("finished", &self.task.is_finished()).finish_non_exhaustive()
+impl<K: Ord + Clone, V: Clone> Published<K, V> {
+    /// Returns the latest state, or the error that has ended the watch.
+    fn read(&self, updates: &mut watch::Receiver<u64>) -> Result<PrefixState<K, V>> {
+        let Stage { records, resynced, ended } = &mut *self.stage.lock();
+        // Updates are counted under this lock, so this state includes those that arrived after the wake-up. Mark
+        // them as seen, so that the same state is not delivered twice.
+        updates.mark_unchanged();
+        match ended.take() {
+            Some(error) => Err(error),
+            None => Ok(records.state(std::mem::take(resynced))),
+        }
     }
-}
-
-fn states<K, V>(
-    common: Arc<Common<K, V>>,
-    updates: watch::Receiver<u64>,
-) -> impl Stream<Item = Result<PrefixState<K, V>>> + Send
-where
-    K: Ord + Clone + Send + Sync + 'static,
-    V: Clone + Send + Sync + 'static,
-{
-    stream::unfold(Some((common, updates)), |reader| async {
-        let (common, mut updates) = reader?;
-        // This cannot fail: the sender is in `common`.
-        updates.changed().await.ok()?;
-        let read = {
-            let mut stage = common.stage.lock();
-            // Updates are counted under this lock, so this state includes those that arrived after the wake-up. Mark
-            // them as seen, so that the same state is not delivered twice.
-            updates.mark_unchanged();
-            match stage.ended.take() {
-                Some(error) => Err(error),
-                None => {
-                    let resynced = std::mem::take(&mut stage.resynced);
-                    Ok(stage.records.state(resynced))
-                }
-            }
-        };
-        let rest = read.is_ok().then_some((common, updates));
-        Some((read, rest))
-    })
 }

@@ -10,8 +10,13 @@ use super::tree::Tree;
 /// The decoded value of a key, or the error text.
 pub(super) type Record<K, V> = Result<(K, V), String>;
 
-/// A decoded change. `None` is a deletion.
-pub(super) type Change<K, V> = (String, Revision, Option<Record<K, V>>);
+/// A decoded change.
+pub(super) struct Change<K, V> {
+    pub(super) key: String,
+    pub(super) revision: Revision,
+    /// `None` for a deletion.
+    pub(super) record: Option<Record<K, V>>,
+}
 
 /// The directory's records, indexed by their key in the store. This way, a deletion does not need the old value, and
 /// two keys that decode to the same `K` do not replace each other.
@@ -30,19 +35,15 @@ impl<K, V> Default for Records<K, V> {
     }
 }
 
-impl<K, V> Records<K, V> {
-    /// Adds a record of the initial state. Call [`Records::build`] after the last one.
-    pub(super) fn load(&mut self, change: Change<K, V>) {
-        self.replace(change);
-    }
-
+impl<K: Ord + Clone, V: Clone> Records<K, V> {
     /// Sets the revision up to which all changes are included.
     pub(super) fn reach(&mut self, revision: Revision) {
         self.revision = self.revision.max(revision);
     }
 
-    /// Stores the new record of a key. Returns the old one, if it was valid.
-    fn replace(&mut self, (key, revision, record): Change<K, V>) -> Option<(Revision, K, V)> {
+    /// Stores the new record of a key. Returns the old one, if it was valid. The tree stays as it is, so call
+    /// [`Records::build`] after the last record of the initial state.
+    pub(super) fn replace(&mut self, Change { key, revision, record }: Change<K, V>) -> Option<(Revision, K, V)> {
         self.reach(revision);
         self.invalid.remove(&key);
         match record {
@@ -60,9 +61,7 @@ impl<K, V> Records<K, V> {
         let invalid = self.invalid.iter().map(|(key, error)| (key.clone(), error.clone())).collect();
         PrefixState { tree: self.tree.share(), invalid, revision: self.revision, resynced }
     }
-}
 
-impl<K: Ord + Clone, V: Clone> Records<K, V> {
     /// Rebuilds the tree from all records.
     pub(super) fn build(&mut self) {
         let mut newest: BTreeMap<&K, (Revision, &V)> = BTreeMap::new();
@@ -77,7 +76,7 @@ impl<K: Ord + Clone, V: Clone> Records<K, V> {
 
     /// Applies a change to the records and to the tree.
     pub(super) fn apply(&mut self, change: Change<K, V>) {
-        let new = change.2.as_ref().and_then(|record| record.as_ref().ok()).cloned();
+        let new = change.record.as_ref().and_then(|record| record.as_ref().ok()).cloned();
         let mut shares = self.valid.len() > self.tree.len();
         let old = self.replace(change).map(|(_, k, _)| k);
         if !shares {
@@ -103,10 +102,10 @@ mod tests {
     #[test]
     fn of_two_keys_with_one_name_the_newer_one_is_shown_until_it_is_deleted() {
         let mut records = Records::default();
-        records.apply(("b".to_owned(), 3.into(), Some(Ok(("name", 3)))));
-        records.apply(("a".to_owned(), 4.into(), Some(Ok(("name", 4)))));
+        records.apply(Change { key: "b".to_owned(), revision: 3.into(), record: Some(Ok(("name", 3))) });
+        records.apply(Change { key: "a".to_owned(), revision: 4.into(), record: Some(Ok(("name", 4))) });
         assert_eq!(*records.state(false).tree, BTreeMap::from([("name", 4)]));
-        records.apply(("a".to_owned(), 5.into(), None));
+        records.apply(Change { key: "a".to_owned(), revision: 5.into(), record: None });
         let state = records.state(true);
         assert_eq!((&*state.tree, state.revision, state.resynced), (&BTreeMap::from([("name", 3)]), 5.into(), true));
     }

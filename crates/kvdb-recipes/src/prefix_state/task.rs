@@ -1,6 +1,5 @@
 //! The task behind a watch of a directory. It decodes the changes and applies whole transactions.
 
-use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
@@ -9,76 +8,68 @@ use kvdb_core::backend::Gate;
 use kvdb_core::for_recipes::{Follow, Keys, Step};
 use kvdb_core::{Capabilities, Error, ErrorKind, Event, Handle, KvPair, Kvdb, Result, Revision};
 
-use super::Common;
-use super::records::{Change, Records};
+use super::Published;
+use super::records::{Change, Record, Records};
 
 /// Once this many changes are pending, they are applied even if more are ready. A transaction's changes are ready at
 /// the same time, and are always applied together.
-const TOGETHER: usize = 1024;
+const MOST_PENDING: usize = 1024;
 
-/// Changes that were received but not applied yet.
-struct Pending<K, V> {
+type Decode<K, V> = Box<dyn Fn(&KvPair) -> Record<K, V> + Send>;
+
+/// The task's state. Dropping it ends the reader's stream, even if the task is dropped with its runtime.
+pub(super) struct Publisher<K, V> {
+    published: Arc<Published<K, V>>,
+    decode: Decode<K, V>,
+    /// Whether the store lacks `ORDERED_UPDATES`, and so sends its events in groups.
+    is_grouped: bool,
     /// Collects the records while the watch delivers the current state. They then replace all old records.
     fresh: Option<Records<K, V>>,
+    /// Changes that were received but not applied yet.
     changes: Vec<Change<K, V>>,
     reached: Revision,
-}
-
-/// The task's handle on the shared state. Dropping it ends the reader's stream, even if the task is dropped with its
-/// runtime.
-pub(super) struct Publisher<K, V> {
-    pub(super) common: Arc<Common<K, V>>,
-    pub(super) error: Option<Error>,
+    error: Option<Error>,
 }
 
 impl<K, V> Drop for Publisher<K, V> {
     fn drop(&mut self) {
-        self.common.stage.lock().ended = Some(self.error.take().unwrap_or_else(Gate::closed_error));
-        self.common.updates.send_modify(|count| *count += 1);
+        self.published.stage.lock().ended = Some(self.error.take().unwrap_or_else(Gate::closed_error));
+        self.published.updates.send_modify(|count| *count += 1);
     }
 }
 
-pub(super) async fn run<K, V, E, F>(kv: Handle, keys: Keys, decode: F, mut publisher: Publisher<K, V>)
-where
-    K: Ord + Clone + Send + Sync + 'static,
-    V: Clone + Send + Sync + 'static,
-    E: fmt::Display + 'static,
-    F: Fn(&KvPair) -> Result<(K, V), E> + Send + 'static,
-{
-    let common = Arc::clone(&publisher.common);
-    let grouped = !kv.capabilities().contains(Capabilities::ORDERED_UPDATES);
-    let mut follow = Follow::new(&kv, keys);
-    let mut pending = Pending { fresh: Some(Records::default()), changes: Vec::new(), reached: Revision::ZERO };
-    let error = loop {
-        let step = match follow.next().now_or_never() {
-            // Do not apply anything yet: a group of events ends with `Progress`, and the current state with `Synced`.
-            None if grouped || pending.fresh.is_some() => follow.next().await,
-            None => {
-                pending.apply(&common);
-                follow.next().await
-            }
-            Some(step) => step,
-        };
-        let step = match step {
-            Ok(step) => step,
-            Err(error) => break error,
-        };
-        if let Err(panic) = catch_unwind(AssertUnwindSafe(|| pending.take(step, &decode, grouped, &common))) {
-            let text = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref().copied());
-            break Error::new(ErrorKind::Internal, format!("`decode` panicked: {}", text.unwrap_or("no message")));
-        }
-    };
-    publisher.error = Some(error);
-}
+impl<K: Ord + Clone, V: Clone> Publisher<K, V> {
+    pub(super) fn new(kv: &Handle, published: Arc<Published<K, V>>, decode: Decode<K, V>) -> Self {
+        let is_grouped = !kv.capabilities().contains(Capabilities::ORDERED_UPDATES);
+        let fresh = Some(Records::default());
+        Self { published, decode, is_grouped, fresh, changes: Vec::new(), reached: Revision::ZERO, error: None }
+    }
 
-impl<K: Ord + Clone, V: Clone> Pending<K, V> {
-    fn take<E: fmt::Display>(
-        &mut self,
-        step: Step,
-        decode: &impl Fn(&KvPair) -> Result<(K, V), E>,
-        grouped: bool,
-        common: &Common<K, V>,
-    ) {
+    pub(super) async fn run(mut self, kv: Handle, keys: Keys) {
+        let Err(error) = self.follow(&mut Follow::new(&kv, keys)).await;
+        self.error = Some(error);
+    }
+
+    async fn follow(&mut self, follow: &mut Follow) -> Result<!> {
+        loop {
+            let step = match follow.next().now_or_never() {
+                // Do not apply anything yet: a group of events ends with `Progress`, and the current state with `Synced`.
+                None if self.is_grouped || self.fresh.is_some() => follow.next().await?,
+                None => {
+                    self.apply();
+                    follow.next().await?
+                }
+                Some(step) => step?,
+            };
+            if let Err(panic) = catch_unwind(AssertUnwindSafe(|| self.take(step))) {
+                let text = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref().copied());
+                let message = format!("`decode` panicked: {}", text.unwrap_or("no message"));
+                return Err(Error::new(ErrorKind::Internal, message));
+            }
+        }
+    }
+
+    fn take(&mut self, step: Step) {
         match step {
             Step::Begin => {
                 // The old records stay until the new state is complete.
@@ -88,52 +79,53 @@ impl<K: Ord + Clone, V: Clone> Pending<K, V> {
                 self.fresh = Some(Records::default());
             }
             Step::Event(Event::Put(pair)) => {
-                let record = decode(&pair).map_err(|error| error.to_string());
-                self.change((pair.key, pair.modified_index, Some(record)), grouped, common);
+                let record = Some((self.decode)(&pair));
+                self.change(Change { key: pair.key, revision: pair.modified_index, record });
             }
             Step::Event(Event::Delete(pair) | Event::Expire(pair)) => {
-                self.change((pair.key, pair.modified_index, None), grouped, common);
+                self.change(Change { key: pair.key, revision: pair.modified_index, record: None });
             }
             Step::Event(Event::Synced(revision)) => {
                 if let Some(mut fresh) = self.fresh.take() {
                     fresh.reach(revision);
                     fresh.build();
-                    let mut stage = common.stage.lock();
-                    stage.resynced |= *common.updates.borrow() > 0;
+                    let mut stage = self.published.stage.lock();
+                    stage.resynced |= *self.published.updates.borrow() > 0;
                     stage.records = fresh;
-                    common.updates.send_modify(|count| *count += 1);
+                    self.published.updates.send_modify(|count| *count += 1);
                 }
             }
             Step::Event(Event::Progress(revision) | Event::Resynced { revision, .. }) => {
                 self.reached = self.reached.max(revision);
-                self.apply(common);
+                self.apply();
             }
             Step::Event(_) => {}
         }
     }
 
-    fn change(&mut self, change: Change<K, V>, grouped: bool, common: &Common<K, V>) {
+    fn change(&mut self, change: Change<K, V>) {
         if let Some(fresh) = &mut self.fresh {
-            return fresh.load(change);
+            fresh.replace(change);
+            return;
         }
-        let ends = self.changes.last().is_some_and(|last| last.1 != change.1);
-        if !grouped && ends && self.changes.len() >= TOGETHER {
-            self.apply(common);
+        let is_new_revision = self.changes.last().is_some_and(|last| last.revision != change.revision);
+        if !self.is_grouped && is_new_revision && self.changes.len() >= MOST_PENDING {
+            self.apply();
         }
         self.changes.push(change);
     }
 
     /// Applies the changes, so that the reader can see them.
-    fn apply(&mut self, common: &Common<K, V>) {
+    fn apply(&mut self) {
         if self.fresh.is_some() {
             return;
         }
-        let mut stage = common.stage.lock();
+        let mut stage = self.published.stage.lock();
         stage.records.reach(self.reached);
         if self.changes.is_empty() {
             return;
         }
         self.changes.drain(..).for_each(|change| stage.records.apply(change));
-        common.updates.send_modify(|count| *count += 1);
+        self.published.updates.send_modify(|count| *count += 1);
     }
 }

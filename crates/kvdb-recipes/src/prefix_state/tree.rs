@@ -10,8 +10,12 @@ pub(super) struct Tree<K, V> {
     earlier: Option<Earlier<K, V>>,
 }
 
-/// The tree that readers got before, and the changes that it lacks.
-type Earlier<K, V> = (Arc<BTreeMap<K, V>>, Vec<Change<K, V>>);
+/// The tree that readers got before.
+struct Earlier<K, V> {
+    tree: Arc<BTreeMap<K, V>>,
+    /// The changes that this tree lacks.
+    lacks: Vec<Change<K, V>>,
+}
 
 /// `None` removes the record.
 type Change<K, V> = (K, Option<V>);
@@ -22,16 +26,13 @@ impl<K, V> Default for Tree<K, V> {
     }
 }
 
-impl<K, V> FromIterator<(K, V)> for Tree<K, V>
-where
-    K: Ord,
-{
+impl<K: Ord, V> FromIterator<(K, V)> for Tree<K, V> {
     fn from_iter<I: IntoIterator<Item = (K, V)>>(records: I) -> Self {
         Self { newest: Arc::new(records.into_iter().collect()), earlier: None }
     }
 }
 
-impl<K, V> Tree<K, V> {
+impl<K: Ord + Clone, V: Clone> Tree<K, V> {
     /// Returns the tree for a reader.
     pub(super) fn share(&self) -> Arc<BTreeMap<K, V>> {
         Arc::clone(&self.newest)
@@ -40,44 +41,41 @@ impl<K, V> Tree<K, V> {
     pub(super) fn len(&self) -> usize {
         self.newest.len()
     }
-}
 
-impl<K: Ord + Clone, V: Clone> Tree<K, V> {
-    /// Applies a change. Returns whether there was a record with this key.
-    pub(super) fn apply(&mut self, change: Change<K, V>) -> bool {
+    pub(super) fn apply(&mut self, change: Change<K, V>) {
         if Arc::strong_count(&self.newest) > 1 {
             self.swap();
         }
-        if let Some((_, lacks)) = &mut self.earlier {
+        if let Some(Earlier { lacks, .. }) = &mut self.earlier {
             lacks.push(change.clone());
             if lacks.len() > self.newest.len() {
                 // Copying the tree is cheaper than replaying this many changes.
                 self.earlier = None;
             }
         }
-        set(Arc::make_mut(&mut self.newest), change)
+        set(Arc::make_mut(&mut self.newest), change);
     }
 
     /// Brings the earlier tree up to date and makes it the newest. If readers still hold both trees, copies the newest
     /// instead.
     fn swap(&mut self) {
-        let mut next = match self.earlier.take() {
-            Some((tree, lacks)) if Arc::strong_count(&tree) == 1 => (tree, lacks),
-            _ => (Arc::new(BTreeMap::clone(&self.newest)), Vec::new()),
+        let Earlier { mut tree, mut lacks } = match self.earlier.take() {
+            Some(earlier) if Arc::strong_count(&earlier.tree) == 1 => earlier,
+            _ => Earlier { tree: Arc::new(BTreeMap::clone(&self.newest)), lacks: Vec::new() },
         };
-        let tree = Arc::make_mut(&mut next.0);
-        for change in next.1.drain(..) {
-            set(tree, change);
+        let records = Arc::make_mut(&mut tree);
+        for change in lacks.drain(..) {
+            set(records, change);
         }
-        self.earlier = Some((std::mem::replace(&mut self.newest, next.0), next.1));
+        self.earlier = Some(Earlier { tree: std::mem::replace(&mut self.newest, tree), lacks });
     }
 }
 
-fn set<K: Ord, V>(tree: &mut BTreeMap<K, V>, (key, value): Change<K, V>) -> bool {
+fn set<K: Ord, V>(tree: &mut BTreeMap<K, V>, (key, value): Change<K, V>) {
     match value {
-        Some(value) => tree.insert(key, value).is_some(),
-        None => tree.remove(&key).is_some(),
-    }
+        Some(value) => tree.insert(key, value),
+        None => tree.remove(&key),
+    };
 }
 
 #[cfg(test)]
@@ -90,7 +88,7 @@ mod tests {
         let (mut held, mut places) = (std::collections::VecDeque::new(), std::collections::BTreeSet::new());
         for n in 0..changes {
             let change = (n * 7 % 50, (n % 3 > 0).then_some(n));
-            assert_eq!(tree.apply(change), expected.contains_key(&change.0), "change {n}");
+            tree.apply(change);
             set(&mut expected, change);
             let state = (tree.share(), expected.clone());
             places.insert(Arc::as_ptr(&state.0));

@@ -4,12 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
 use kvdb_core::for_recipes::{is_job_id, with};
-use kvdb_core::{
-    Bytes, CallOptions, Error, ErrorKind, Handle, KvPair, Kvdb as _, KvdbExt as _, ListOptions, Result, Target, Txn,
-};
+use kvdb_core::{Bytes, Error, ErrorKind, Handle, KvPair, Kvdb as _, KvdbExt as _, ListOptions, Result, Target};
 
 use super::Queue;
-use super::layout::{Claim, Directory, JobKey, JobKeys, JobState, LastFailure};
+use super::layout::{Claim, Directory, JobKeys, JobState, LastFailure, queue_of};
 use super::listing::{self, Claims, JobInfo};
 
 /// With more dead jobs than this, listing their reasons is faster than reading each one.
@@ -166,7 +164,7 @@ impl Queue {
             else {
                 return Ok(false);
             };
-            if self.commit(layout.make_due(&job, state, copy.value.clone(), now)).await? {
+            if self.commit(layout.make_due(&job, state, copy.value.clone(), now)).await?.succeeded {
                 return Ok(true);
             }
         }
@@ -182,7 +180,7 @@ impl Queue {
         let mut pages = kv.list_opts(Target::Tree(""), with!(ListOptions::default(), keys_only = true)).await?;
         let mut names = BTreeSet::new();
         while let Some(page) = pages.next().await.transpose()? {
-            names.extend(page.names.iter().filter_map(|key| JobKey::parse(key)).map(|job| job.queue.to_owned()));
+            names.extend(page.names.iter().filter_map(|key| queue_of(key)).map(str::to_owned));
         }
         Ok(names.into_iter().collect())
     }
@@ -205,7 +203,7 @@ impl Queue {
                 Some(JobState::Waiting | JobState::Retrying | JobState::Scheduled) => {}
                 Some(JobState::Running | JobState::Dead) | None => return Ok(false),
             }
-            if self.commit(layout.cancel(&job)).await? {
+            if self.commit(layout.cancel(&job)).await?.succeeded {
                 return Ok(true);
             }
         }
@@ -254,7 +252,11 @@ impl Queue {
     /// # Errors
     /// Returns `NotFound` if no dead job has this id. See also the [common errors](kvdb_core::Kvdb#errors).
     pub async fn discard(&self, id: &str) -> Result<()> {
-        if is_job_id(id) && self.commit(self.layout().discard(id)).await? { Ok(()) } else { Err(self.not_dead(id)) }
+        if is_job_id(id) && self.commit(self.layout().discard(id)).await?.succeeded {
+            Ok(())
+        } else {
+            Err(self.not_dead(id))
+        }
     }
 
     /// Puts a dead job back into the queue, as if it had never been tried.
@@ -270,15 +272,10 @@ impl Queue {
             let (Some(dead), Some(state)) = (&job.dead, job.state(layout, self.now())) else {
                 return Err(self.not_dead(id));
             };
-            if self.commit(layout.revive(&job, state, dead.value.clone(), self.now())).await? {
+            if self.commit(layout.revive(&job, state, dead.value.clone(), self.now())).await?.succeeded {
                 return Ok(());
             }
         }
-    }
-
-    /// Commits a transition, and returns whether its conditions held.
-    async fn commit(&self, transition: Txn) -> Result<bool> {
-        Ok(self.kv.txn_opts(transition, CallOptions::default()).await?.succeeded)
     }
 
     fn not_dead(&self, id: &str) -> Error {

@@ -28,12 +28,13 @@ const MOST_IDS: usize = 448;
 const SPREAD_PER_CLAIM: usize = 56;
 const WIDEST_SPREAD: usize = 1024;
 
+#[derive(Default)]
 pub(super) struct Candidates {
     /// The jobs that need a second request. They are claimed first and never go stale, even if the store is slower than
     /// [`IDS_MAX_AGE`].
     again: VecDeque<Candidate>,
     free: VecDeque<Candidate>,
-    searched: Instant,
+    searched: Option<Instant>,
     /// How many jobs of the last search were taken.
     taken: usize,
     /// How many batches in a row have lost a claim.
@@ -52,18 +53,6 @@ struct Contention {
 }
 
 impl Candidates {
-    pub(super) fn new() -> Self {
-        Self {
-            again: VecDeque::new(),
-            free: VecDeque::new(),
-            searched: Instant::now(),
-            taken: 0,
-            misses: 0,
-            has_missed: false,
-            contention: None,
-        }
-    }
-
     pub(super) fn is_empty(&self) -> bool {
         self.again.is_empty() && self.free.is_empty()
     }
@@ -75,7 +64,7 @@ impl Candidates {
 
     /// Drops the ids that are too old, and returns whether none is left.
     pub(super) fn needs_search(&mut self) -> bool {
-        if self.searched.elapsed() >= IDS_MAX_AGE {
+        if self.searched.is_some_and(|at| at.elapsed() >= IDS_MAX_AGE) {
             self.free.clear();
         }
         self.is_empty()
@@ -85,7 +74,7 @@ impl Candidates {
         check_claims(queue, queue.ttl).await?;
         self.contention.take_if(|contention| contention.at.elapsed() >= SPREAD_LASTS);
         let taken = std::mem::take(&mut self.taken);
-        self.searched = Instant::now();
+        self.searched = Some(Instant::now());
         self.has_missed = false;
         let request = JobRequest {
             number: queue.shared.finder.count_requests(taken as u64),

@@ -11,8 +11,7 @@ use futures_util::future::join_all;
 use kvdb_core::backend::Backoff;
 use kvdb_core::for_recipes::{BeforeWrite, HeldKey, ToTheEnd};
 use kvdb_core::{
-    Bytes, CallOptions, Error, ErrorKind, Fence, KvPair, Kvdb as _, KvdbExt as _, Result, Retry, Txn, TxnOp, TxnReply,
-    TxnResult,
+    Bytes, CallOptions, Error, ErrorKind, Fence, KvPair, KvdbExt as _, Result, Retry, Txn, TxnOp, TxnReply, TxnResult,
 };
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -167,7 +166,7 @@ async fn prepare(queue: &Queue, candidate: Candidate) -> Result<ControlFlow<Clai
 async fn send(queue: &Queue, parts: Vec<Txn>) -> Vec<Result<TxnReply>> {
     let count = parts.len();
     let Some(store) = queue.batch_store().filter(|_| count > 1) else {
-        return join_all(parts.into_iter().map(|txn| queue.kv.txn_opts(txn, CallOptions::default()))).await;
+        return join_all(parts.into_iter().map(|txn| queue.commit(txn))).await;
     };
     let replies = store.txn_opts(Layout::batch(parts), CallOptions::default()).await;
     let mut replies = replies.map(|reply| reply.results.into_iter());
@@ -216,7 +215,7 @@ async fn move_waiting(
 }
 
 async fn commit_move(queue: &Queue, candidate: &Candidate, transition: Txn) -> Result<ClaimOutcome> {
-    if !queue.kv.txn_opts(transition, CallOptions::default()).await?.succeeded {
+    if !queue.commit(transition).await?.succeeded {
         return Ok(ClaimOutcome::Taken);
     }
     queue.shared.finder.forget(candidate.key(queue.layout()));
@@ -314,7 +313,7 @@ impl SentClaim {
         let id = self.candidate.id.to_string();
         let txn = queue.layout().give_back_unconfirmed(&self.candidate, &lease.kept.id);
         Some(self.queue.kv.engine().runtime().spawn(async move {
-            let given_back = retry(&queue, || queue.kv.txn_opts(txn.clone(), CallOptions::default())).await;
+            let given_back = retry(&queue, || queue.commit(txn.clone())).await;
             log_if_failed(&given_back, "give_back", &queue, &id);
             // Dropping the lease revokes it, which frees the job even if that write failed or the claim is still in flight.
             drop(lease);

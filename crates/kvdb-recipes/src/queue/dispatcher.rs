@@ -118,7 +118,7 @@ impl<'a> Dispatcher<'a> {
             running: 0,
             done: VecDeque::new(),
             is_retrying_finish: false,
-            candidates: Candidates::new(),
+            candidates: Candidates::default(),
             position: Position::Busy,
             heartbeat: Heartbeat::default(),
             hints: WaitHints::default(),

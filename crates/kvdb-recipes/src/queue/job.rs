@@ -7,11 +7,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_core::future::BoxFuture;
 use kvdb_core::for_recipes::HeldKey;
-use kvdb_core::{CallOptions, ErrorKind, Fence, Kvdb as _, KvdbExt, Result, Retry, Txn, TxnOp, TxnReply};
+use kvdb_core::{ErrorKind, Fence, KvdbExt, Result, Retry, Txn, TxnOp, TxnReply};
 use parking_lot::Mutex;
 
 use super::Queue;
-use super::layout::{Candidate, Directory, FailedAttempt, FinishReply, HurriedJob, Layout, Parking, Pause};
+use super::layout::{Candidate, Directory, FailedAttempt, HurriedJob, Layout, Parking, Pause, has_finished};
 use super::leases::{self, ClaimLease};
 use super::outcome::{DROPPED, Outcome, OutcomeReporter, log_if_failed, report_buried};
 use crate::decoding::reads_value;
@@ -82,6 +82,7 @@ pub struct Job {
 }
 
 /// The job as it was claimed. Every transition uses this, because the app can change the public fields.
+#[derive(Clone)]
 struct ClaimedJob {
     id: String,
     value: Bytes,
@@ -101,12 +102,12 @@ impl Job {
         lease.kept.revoke_on_drop(false);
         let id = candidate.id.to_string();
         let attempt = candidate.attempts() + 1;
-        let burial =
-            || Burial { queue: queue.clone(), id: id.clone(), value: value.clone(), attempt, fence: fence.clone() };
+        let claimed = ClaimedJob { id: id.clone(), value: value.clone(), attempt };
+        let burial = || Burial { queue: queue.clone(), job: claimed.clone(), fence: fence.clone() };
         let last_try = LastTry(Mutex::new(queue.retry_policy().is_last(attempt).then(burial)));
         Self {
             outcome: OutcomeReporter::new(queue, &id, Some(attempt)),
-            claimed: ClaimedJob { id: id.clone(), value: value.clone(), attempt },
+            claimed,
             id,
             value,
             attempt,
@@ -165,10 +166,10 @@ impl Job {
     }
 
     async fn commit_end(&self, txn: Txn, outcome: Outcome<'_>) -> Result<()> {
-        let mut written = self.queue.kv.txn_opts(txn.clone(), CallOptions::default()).await;
+        let mut written = self.queue.commit(txn.clone()).await;
         self.note_doubt(&written);
         if written.as_ref().is_err_and(|error| error.retry() == Retry::Ambiguous && *error != ErrorKind::Timeout) {
-            written = self.queue.kv.txn_opts(txn, CallOptions::default()).await;
+            written = self.queue.commit(txn).await;
         }
         match written {
             Ok(_) => {}
@@ -205,9 +206,10 @@ impl Job {
     /// Records the reply to [`Job::finish_step`]. If this returns `Ok`, the job is either finished or lost.
     pub(super) fn note_finish(&self, reply: Result<TxnReply>) -> Result<()> {
         self.note_doubt(&reply);
-        match FinishReply::read(&reply?) {
-            FinishReply::Finished => self.note_end(Outcome::Finished),
-            FinishReply::Lost => self.mark_lost(),
+        if has_finished(&reply?) {
+            self.note_end(Outcome::Finished);
+        } else {
+            self.mark_lost();
         }
         Ok(())
     }
@@ -242,14 +244,8 @@ impl Job {
     }
 
     fn parking(&self, attempts: u32, pause: Pause<'_>) -> Vec<TxnOp> {
-        let now = self.queue.now();
-        self.queue.layout().park(Parking {
-            id: &self.claimed.id,
-            value: self.claimed.value.clone(),
-            attempts,
-            pause,
-            now,
-        })
+        let ClaimedJob { id, value, .. } = &self.claimed;
+        self.queue.layout().park(Parking { id, value: value.clone(), attempts, pause, now: self.queue.now() })
     }
 
     /// Ends a failed attempt, and returns whether the job was dead-lettered. Otherwise, the job is retried after its
@@ -273,7 +269,7 @@ impl Job {
         } else {
             let then = queue.layout().mark_failed(id, &self.lease.kept, self.failure(reason));
             let mark = Layout::move_running(self.fence(), then);
-            log_if_failed(&queue.kv.txn_opts(mark, CallOptions::default()).await, "mark_failed", queue, id);
+            log_if_failed(&queue.commit(mark).await, "mark_failed", queue, id);
         }
         Ok(false)
     }
@@ -435,20 +431,19 @@ struct LastTry(Mutex<Option<Burial>>);
 
 struct Burial {
     queue: Queue,
-    id: String,
-    value: Bytes,
-    attempt: u32,
+    job: ClaimedJob,
     fence: Fence,
 }
 
 impl Drop for LastTry {
     fn drop(&mut self) {
-        let Some(Burial { queue, id, value, attempt, fence }) = self.0.lock().take() else { return };
+        let Some(Burial { queue, job: ClaimedJob { id, value, attempt }, fence }) = self.0.lock().take() else {
+            return;
+        };
         // If this fails, the next worker that finds the job dead-letters it.
         queue.kv.engine().runtime().clone().spawn(async move {
             let then = queue.layout().bury(&id, value, FailedAttempt { attempt, at: queue.now(), reason: DROPPED });
-            let burial = Layout::move_running(fence, then);
-            let buried = queue.kv.txn_opts(burial, CallOptions::default()).await;
+            let buried = queue.commit(Layout::move_running(fence, then)).await;
             log_if_failed(&buried, "bury", &queue, &id);
             if buried.is_ok() {
                 report_buried(&queue, &id, DROPPED);

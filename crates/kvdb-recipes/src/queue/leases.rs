@@ -1,7 +1,6 @@
 //! A pool of leases for claims. Each running job has its own lease, so dropping one job does not affect the others. Later
 //! jobs reuse the leases.
 
-use std::fmt;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -12,6 +11,8 @@ use tokio::time::{Instant, sleep};
 use super::Queue;
 
 /// A lease that carries one claim after another.
+#[derive(derive_more::Debug)]
+#[debug("{kept:?}")]
 pub(super) struct ClaimLease {
     pub(super) kept: KeptLease,
     pub(super) set_job: Box<SetJob>,
@@ -34,12 +35,6 @@ pub(super) struct SpareLeases {
 struct Spare {
     lease: ClaimLease,
     since: Instant,
-}
-
-impl fmt::Debug for ClaimLease {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.kept.fmt(f)
-    }
 }
 
 /// Returns a spare lease, or a new one.

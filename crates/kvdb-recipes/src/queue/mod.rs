@@ -42,8 +42,8 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use kvdb_core::backend::Backoff;
-use kvdb_core::for_recipes::{Remedy, sleep};
-use kvdb_core::{Capabilities, Error, ErrorKind, Handle, IntoValue, Kvdb, Result, TxnOp};
+use kvdb_core::for_recipes::sleep;
+use kvdb_core::{CallOptions, Capabilities, Error, ErrorKind, Handle, IntoValue, Kvdb, Result, Txn, TxnOp, TxnReply};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -58,7 +58,7 @@ use self::leases::SpareLeases;
 pub use self::listing::JobInfo;
 use self::retry_policy::RetryPolicy;
 pub use self::worker::RunningJob;
-use super::supervisor::{DEFAULT_DRAIN, JobTimeout, OnFailure, RetryDelay};
+use super::supervisor::{DEFAULT_DRAIN, JobTimeout, OnFailure, RetryDelay, is_interruption};
 
 /// How long a job stays claimed after its worker has died.
 const TTL: Duration = Duration::from_secs(16);
@@ -354,10 +354,7 @@ impl Queue {
         let mut backoff = Backoff::new();
         loop {
             match next::wait_and_claim(self).await {
-                Err(error)
-                    if Remedy::Restart.ends(&error)
-                        || matches!(error.kind(), ErrorKind::LockLost | ErrorKind::LeaseNotFound) =>
-                {
+                Err(error) if is_interruption(&error) => {
                     let event = matches!(error.kind(), ErrorKind::Recovering { .. }).then_some("recovery_delay");
                     tracing::debug!(event, queue = self.name, "{error}");
                     tokio::select! {
@@ -385,6 +382,11 @@ impl Queue {
     #[must_use]
     pub fn is_claim(key: &str) -> bool {
         kvdb_core::for_recipes::is_claim(key)
+    }
+
+    /// Commits a transition.
+    async fn commit(&self, transition: Txn) -> Result<TxnReply> {
+        self.kv.txn_opts(transition, CallOptions::default()).await
     }
 
     fn layout(&self) -> Layout<'_> {

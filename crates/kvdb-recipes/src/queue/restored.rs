@@ -6,7 +6,7 @@
 use std::ops::Bound;
 use std::time::Duration;
 
-use kvdb_core::{CallOptions, ErrorKind, KvPair, Kvdb as _, KvdbExt as _, Result};
+use kvdb_core::{ErrorKind, KvPair, KvdbExt as _, Result};
 use tokio::time::Instant;
 
 use super::Queue;
@@ -27,7 +27,7 @@ pub(super) async fn check_claims(queue: &Queue, interval: Duration) -> Result<Op
         read_claims(queue).await?.into_iter().partition(|pair| queue.layout().owns(&pair.key));
     for claim in claims.iter().filter(|claim| Claim::of(claim) == Claim::Restored) {
         // If the claim has changed, another worker was faster.
-        let _ = queue.kv.txn_opts(Layout::expire_restored(claim), CallOptions::default()).await?;
+        let _ = queue.commit(Layout::expire_restored(claim)).await?;
     }
     let directory = queue.layout().prefix(Directory::Claims);
     let first_foreign = foreign.first().and_then(|pair| pair.key.strip_prefix(&directory));

@@ -1,6 +1,5 @@
 //! Logs a member's shard changes. One event can affect a thousand shards, so changes are batched and failures are rate-limited.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use kvdb_core::for_recipes::sleep;
@@ -65,7 +64,7 @@ impl<'a> ShardLog<'a> {
         }
     }
 
-    pub(super) async fn keep_flushing(&self) -> Infallible {
+    pub(super) async fn keep_flushing(&self) -> ! {
         loop {
             self.has_moves.notified().await;
             sleep(FLUSH_DELAY).await;

@@ -5,7 +5,6 @@
 //! still does not acquire the shard, they break its `members` lock.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
@@ -27,7 +26,7 @@ use tokio::task::coop::unconstrained;
 use tokio::time::Instant;
 
 use super::roster::{Record, Roster, Seat, Share};
-use super::work::Work;
+use super::work::Replica;
 use super::{Shard, Shards, admission};
 use crate::LockInspector;
 use crate::supervisor::{Failure, Order, Ownership, Supervisor, until};
@@ -78,7 +77,7 @@ struct Member<'a> {
     locks: BTreeMap<Seat, SeatLock>,
     /// The free shards of its share.
     wanted: Vec<u32>,
-    suspects: BTreeMap<Suspect, BoxFuture<'a, Infallible>>,
+    suspects: BTreeMap<Suspect, BoxFuture<'a, !>>,
     /// When it last began to join.
     joined: Option<Instant>,
     /// See [`Record::slow`].
@@ -87,129 +86,128 @@ struct Member<'a> {
     end: Option<Result<()>>,
 }
 
-pub(super) async fn run<W, E>(
-    set: &Shards,
-    supervisor: &Supervisor<'_>,
-    work: &Work<'_, impl FnMut(Shard) -> W>,
-) -> Result<()>
-where
-    W: Future<Output = Result<(), E>>,
-    E: Into<Failure>,
-{
-    let mut backoff = Backoff::new();
-    let mut is_newcomer = true;
-    while let Err(error) = run_on_one_watch(set, supervisor, work, std::mem::take(&mut is_newcomer)).await {
-        supervisor.tolerate(error)?;
-        supervisor.pause(backoff.next_delay()).await?;
+impl<F: FnMut(Shard) -> W, W: Future<Output = Result<(), E>>, E: Into<Failure>> Replica<'_, F> {
+    pub(super) async fn run(&self) -> Result<()> {
+        let mut backoff = Backoff::new();
+        let mut is_newcomer = true;
+        while let Err(error) = self.run_on_one_watch(std::mem::take(&mut is_newcomer)).await {
+            self.supervisor.tolerate(error)?;
+            self.supervisor.pause(backoff.next_delay()).await?;
+        }
+        Ok(())
     }
-    Ok(())
-}
 
-async fn run_on_one_watch<W, E>(
-    set: &Shards,
-    supervisor: &Supervisor<'_>,
-    work: &Work<'_, impl FnMut(Shard) -> W>,
-    is_newcomer: bool,
-) -> Result<()>
-where
-    W: Future<Output = Result<(), E>>,
-    E: Into<Failure>,
-{
-    let id = set.kv.engine().random().unique_id();
-    let mut options = lock_options(set, &id, None, None)?;
-    set.kv.engine().check_lock(&Seat::Members.lock_name(&set.name), options.clone())?;
-    let mut member = Member {
-        set,
-        id,
-        roster: Roster::new(set),
-        locks: BTreeMap::new(),
-        wanted: Vec::new(),
-        suspects: BTreeMap::new(),
-        joined: None,
-        slow: None,
-        end: None,
-    };
-    let mut changes = set.kv.engine().follow_locks_below(&set.name);
-    let admitted = async {
-        member.roster.follow(&mut changes).await?;
-        supervisor.note_reply();
-        member.roster.check_count()?;
-        if !is_newcomer {
-            return Ok(None);
-        }
-        // No member takes the shard with this number.
-        let unused = Seat::Shard(set.count).lock_name(&set.name);
-        let check = supervisor.check_writes(&unused, lock_options(set, "", None, None)?);
-        admission::wait(set, &mut member.roster, &mut changes, check).await
-    };
-    let mut stop = pin!(supervisor.stopped());
-    let mut peers = tokio::select! {
-        biased;
-        () = &mut stop => return Ok(()),
-        peers = admitted => peers?,
-    };
-    let mut is_following = true;
-    let mut releasing = FuturesUnordered::new();
-    let mut taking = FuturesUnordered::new();
-    let mut holding = FuturesUnordered::new();
-    // Holds at most one future.
-    let mut checking = FuturesUnordered::new();
-    loop {
-        while let Some(seat) = member.next_seat() {
-            if seat == Seat::Members {
-                options = member.join(peers.take())?;
+    async fn run_on_one_watch(&self, is_newcomer: bool) -> Result<()> {
+        let Self { set, supervisor, .. } = *self;
+        let id = set.kv.engine().random().unique_id();
+        let mut options = lock_options(set, &id, None, None)?;
+        set.kv.engine().check_lock(&Seat::Members.lock_name(&set.name), options.clone())?;
+        let mut member = Member {
+            set,
+            id,
+            roster: Roster::new(set),
+            locks: BTreeMap::new(),
+            wanted: Vec::new(),
+            suspects: BTreeMap::new(),
+            joined: None,
+            slow: None,
+            end: None,
+        };
+        let mut changes = set.kv.engine().follow_locks_below(&set.name);
+        let admitted = async {
+            member.roster.follow(&mut changes).await?;
+            supervisor.note_reply();
+            member.roster.check_count()?;
+            if !is_newcomer {
+                return Ok(None);
             }
-            let (order, orders) = watch::channel(Order::Keep);
-            member.locks.insert(seat, SeatLock { order, token: None, is_seen: false });
-            taking.push(take(set, supervisor, seat, options.clone(), orders));
-        }
-        let before = member.roster.revision;
-        tokio::select! {
+            // No member takes the shard with this number.
+            let unused = Seat::Shard(set.count).lock_name(&set.name);
+            let check = supervisor.check_writes(&unused, lock_options(set, "", None, None)?);
+            admission::wait(set, &mut member.roster, &mut changes, check).await
+        };
+        let mut stop = pin!(supervisor.stopped());
+        let mut peers = tokio::select! {
             biased;
-            () = &mut stop, if member.end.is_none() => member.stop(Ok(()), Order::Drain),
-            followed = member.roster.follow(&mut changes), if is_following => match followed {
-                Ok(()) => member.steer(before),
-                Err(error) => {
-                    // Without the watch, a broken lock would go unnoticed.
-                    is_following = false;
-                    // This cuts any drain short, so report the error instead of a graceful shutdown.
-                    member.end.take_if(|end| end.is_ok());
-                    member.stop(Err(error), Order::Drop);
+            () = &mut stop => return Ok(()),
+            peers = admitted => peers?,
+        };
+        let mut is_following = true;
+        let mut releasing = FuturesUnordered::new();
+        let mut taking = FuturesUnordered::new();
+        let mut holding = FuturesUnordered::new();
+        // Holds at most one future.
+        let mut checking = FuturesUnordered::new();
+        loop {
+            while let Some(seat) = member.next_seat() {
+                if seat == Seat::Members {
+                    options = member.join(peers.take())?;
                 }
-            },
-            Some((seat, taken)) = taking.next() => match (taken, member.locks.get_mut(&seat)) {
-                (Ok(Some(guard)), Some(lock)) => {
-                    lock.token = Some(LockGuard::fencing_token(&guard));
-                    let ownership = Ownership { owned: Arc::new(guard), order: lock.order.clone() };
-                    holding.push(hold(set, supervisor, seat, ownership, work));
-                    if seat == Seat::Members { member.steer(before) } else { member.drop_broken(before) }
-                }
-                (Err(error), _) => {
-                    member.locks.remove(&seat);
-                    member.stop(Err(error), Order::Drain);
-                }
-                _ => drop(member.locks.remove(&seat)),
-            },
-            Some(seat) = releasing.next() => drop(member.locks.remove(&seat)),
-            Some(broken) = checking.next() => member.drop_all(&broken),
-            () = poll_fn(|context| {
-                member.suspects.values_mut().for_each(|removal| _ = removal.poll_unpin(context));
-                Poll::Pending
-            }) => {}
-            // Poll this branch last, because busy work can exhaust the task's coop budget.
-            Some((seat, lock)) = holding.next() => releasing.push(Ownership::release(lock).map(move |()| seat)),
+                let (order, orders) = watch::channel(Order::Keep);
+                member.locks.insert(seat, SeatLock { order, token: None, is_seen: false });
+                taking.push(take(set, supervisor, seat, options.clone(), orders));
+            }
+            let before = member.roster.revision;
+            tokio::select! {
+                biased;
+                () = &mut stop, if member.end.is_none() => member.stop(Ok(()), Order::Drain),
+                followed = member.roster.follow(&mut changes), if is_following => match followed {
+                    Ok(()) => member.steer(before),
+                    Err(error) => {
+                        // Without the watch, a broken lock would go unnoticed.
+                        is_following = false;
+                        // This cuts any drain short, so report the error instead of a graceful shutdown.
+                        member.end.take_if(|end| end.is_ok());
+                        member.stop(Err(error), Order::Drop);
+                    }
+                },
+                Some((seat, taken)) = taking.next() => match (taken, member.locks.get_mut(&seat)) {
+                    (Ok(Some(guard)), Some(lock)) => {
+                        lock.token = Some(LockGuard::fencing_token(&guard));
+                        let ownership = Ownership { owned: Arc::new(guard), order: lock.order.clone() };
+                        holding.push(self.hold(seat, ownership));
+                        if seat == Seat::Members { member.steer(before) } else { member.drop_broken(before) }
+                    }
+                    (Err(error), _) => {
+                        member.locks.remove(&seat);
+                        member.stop(Err(error), Order::Drain);
+                    }
+                    _ => drop(member.locks.remove(&seat)),
+                },
+                Some(seat) = releasing.next() => drop(member.locks.remove(&seat)),
+                Some(broken) = checking.next() => member.drop_all(&broken),
+                () = poll_fn(|context| {
+                    member.suspects.values_mut().for_each(|removal| _ = removal.poll_unpin(context));
+                    Poll::Pending
+                }) => {}
+                // Poll this branch last, because busy work can exhaust the task's coop budget.
+                Some((seat, lock)) = holding.next() => releasing.push(Ownership::release(lock).map(move |()| seat)),
+            }
+            if member.locks.is_empty()
+                && let Some(end) = member.end.take()
+            {
+                return end;
+            }
+            let unseen = member.unseen();
+            if unseen.is_empty() {
+                checking.clear();
+            } else if checking.is_empty() {
+                checking.push(find_broken(set, unseen));
+            }
         }
-        if member.locks.is_empty()
-            && let Some(end) = member.end.take()
-        {
-            return end;
+    }
+
+    /// Keeps a lock until it is lost or has drained.
+    async fn hold(&self, seat: Seat, lock: Ownership<LockGuard>) -> (Seat, Ownership<LockGuard>) {
+        let orders = lock.order.subscribe();
+        match seat {
+            Seat::Shard(number) => self.run_shard(number, &lock).await,
+            Seat::Members => {
+                unconstrained(select(pin!(lock.owned.lost()), pin!(until(&orders, Order::Drain)))).await;
+            }
         }
-        let unseen = member.unseen();
-        if unseen.is_empty() {
-            checking.clear();
-        } else if checking.is_empty() {
-            checking.push(find_broken(set, unseen));
-        }
+        Order::Drop.give(&lock.order);
+        (seat, lock)
     }
 }
 
@@ -370,28 +368,8 @@ async fn take(
     (seat, retrying.await)
 }
 
-/// Keeps a lock until it is lost or has drained.
-async fn hold<W, E>(
-    set: &Shards,
-    supervisor: &Supervisor<'_>,
-    seat: Seat,
-    lock: Ownership<LockGuard>,
-    work: &Work<'_, impl FnMut(Shard) -> W>,
-) -> (Seat, Ownership<LockGuard>)
-where
-    W: Future<Output = Result<(), E>>,
-    E: Into<Failure>,
-{
-    let orders = lock.order.subscribe();
-    match seat {
-        Seat::Shard(number) => super::work::run(set, supervisor, number, &lock, work).await,
-        Seat::Members => drop(unconstrained(select(pin!(lock.owned.lost()), pin!(until(&orders, Order::Drain)))).await),
-    }
-    Order::Drop.give(&lock.order);
-    (seat, lock)
-}
-
-/// Sleeps for [`UNSEEN_LOCK_TIMEOUT`], and then returns the locks in `tokens` that no longer exist. Returns an empty map if the read fails.
+/// Sleeps for [`UNSEEN_LOCK_TIMEOUT`], and then returns the locks in `tokens` that no longer exist. Returns an empty map
+/// if the read fails.
 async fn find_broken(set: &Shards, mut tokens: BTreeMap<Seat, Revision>) -> BTreeMap<Seat, Revision> {
     sleep(UNSEEN_LOCK_TIMEOUT).await;
     let Ok(locks) = set.kv.engine().locks_below(&set.name).await else { return BTreeMap::new() };
@@ -401,11 +379,11 @@ async fn find_broken(set: &Shards, mut tokens: BTreeMap<Seat, Revision>) -> BTre
     tokens
 }
 
-/// Removes a suspect from the set if it does not acquire a shard that this member can acquire in a test. The suspect keeps the shards
-/// that it holds.
+/// Removes a suspect from the set if it does not acquire a shard that this member can acquire in a test. The suspect
+/// keeps the shards that it holds.
 ///
 /// The caller drops this future when the suspect acquires the shard or leaves the set.
-async fn remove_if_stuck(set: &Shards, suspect: Suspect, slow: Option<u8>) -> Infallible {
+async fn remove_if_stuck(set: &Shards, suspect: Suspect, slow: Option<u8>) -> ! {
     sleep(TIME_BEFORE_TEST + Duration::from_secs(slow.unwrap_or(0).into())).await;
     loop {
         // The test fails during an outage, a lock delay or a recovery delay. It runs as a separate task, so that it

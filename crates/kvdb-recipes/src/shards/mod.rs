@@ -25,7 +25,9 @@ use kvdb_core::{Error, Handle, Kvdb as _, LockLayout, LockOptions, Result, Revis
 use parking_lot::Mutex;
 
 use super::supervisor::{DEFAULT_DRAIN, Failure, OnFailure, Supervisor};
+use log::ShardLog;
 use roster::Roster;
+use work::Replica;
 pub use work::Shard;
 
 /// The count is limited because each member keeps the owners of all shards in memory.
@@ -176,11 +178,12 @@ impl Shards {
         self.check()?;
         let supervisor = Supervisor::new(&self.kv, &self.name, self.drain);
         self.kv.engine().monitor().report(&self.name, Report::Joins(self.count));
-        let work = work::Work { start: Mutex::new(work), log: log::ShardLog::new(&self.name) };
+        let log = ShardLog::new(&self.name);
+        let replica = Replica { set: self, supervisor: &supervisor, work: Mutex::new(work), log };
         tokio::select! {
             biased;
-            never = work.log.keep_flushing() => match never {},
-            ended = supervisor.run(stop, Box::pin(member::run(self, &supervisor, &work))) => ended,
+            never = replica.log.keep_flushing() => never,
+            ended = supervisor.run(stop, Box::pin(replica.run())) => ended,
         }
     }
 

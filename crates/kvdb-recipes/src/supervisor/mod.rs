@@ -47,19 +47,13 @@ const FIRST_WRITE_WINDOW: Duration = Duration::from_secs(2);
 const LOG_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The callback of `on_failure`. `T` identifies the work.
-#[derive(derive_more::Debug)]
+#[derive(Clone, derive_more::Debug)]
 #[debug("..")]
 pub(crate) struct OnFailure<T>(pub(crate) Arc<dyn Fn(T, Failure) + Send + Sync>);
 
 impl<T> Default for OnFailure<T> {
     fn default() -> Self {
         Self(Arc::new(|_, _| ()))
-    }
-}
-
-impl<T> Clone for OnFailure<T> {
-    fn clone(&self) -> Self {
-        Self(Arc::clone(&self.0))
     }
 }
 
@@ -192,7 +186,7 @@ impl<'a> Supervisor<'a> {
 
     /// Logs a store error and returns `Ok` if it is transient. Otherwise, returns the error.
     pub(crate) fn tolerate(&self, error: Error) -> Result<()> {
-        if Remedy::Restart.ends(&error) || matches!(error.kind(), ErrorKind::LockLost | ErrorKind::LeaseNotFound) {
+        if is_interruption(&error) {
             tracing::debug!(%error, name = self.name, "waiting for the store");
             return Ok(());
         }
@@ -305,4 +299,9 @@ impl<'a> Supervisor<'a> {
 pub(crate) fn can_pass(kv: &Handle, error: &Error) -> bool {
     let available = if kv.engine().is_embedded() { Remedy::Restart } else { Remedy::Repair };
     available.ends(error)
+}
+
+/// Returns whether an error comes from an outage, or from a lock or lease that was lost and can be acquired again.
+pub(crate) fn is_interruption(error: &Error) -> bool {
+    Remedy::Restart.ends(error) || matches!(error.kind(), ErrorKind::LockLost | ErrorKind::LeaseNotFound)
 }

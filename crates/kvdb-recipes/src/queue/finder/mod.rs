@@ -15,8 +15,8 @@ use std::sync::{Arc, Weak};
 
 use kvdb_core::Result;
 use parking_lot::Mutex;
-use tokio::task::JoinSet;
 use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
 use tracing::Instrument as _;
 
 use self::caching::{CachingSearch, MOST_CHECKED};
@@ -154,10 +154,8 @@ pub(super) async fn find(queue: &Queue, request: JobRequest) -> Result<FoundJobs
         };
         Ok(FoundJobs { candidates, ..last.found })
     };
-    // Dropping the `JoinSet` aborts the task.
-    let mut task = JoinSet::new();
-    task.spawn_on(finding.in_current_span(), queue.kv.engine().runtime());
-    task.join_next().await.and_then(Result::ok).unwrap_or_else(|| Err(runtime_ended()))
+    let task = AbortOnDropHandle::new(queue.kv.engine().runtime().spawn(finding.in_current_span()));
+    task.await.map_err(|_| runtime_ended())?
 }
 
 enum Algorithm {

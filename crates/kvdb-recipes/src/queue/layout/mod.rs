@@ -47,14 +47,14 @@ pub(super) use self::candidate::{Candidate, HurriedJob};
 pub(super) use self::span::Span;
 pub use self::state::JobState;
 pub(super) use self::state::{Claim, JobKeys};
-pub(super) use self::transitions::{ClaimReply, FinishReply, ParkedReply, Parking, Pause};
+pub(super) use self::transitions::{ClaimReply, ParkedReply, Parking, Pause, has_finished};
 pub(super) use self::values::{FailedAttempt, LastFailure, Tries};
 
 /// The bounds of all names that a queue writes.
 pub(super) const FIRST_NAME: &str = "0";
 pub(super) const AFTER_ALL_NAMES: &str = "g";
 
-/// The lengths of an id's two parts.
+/// The length of the time at the start of a name.
 const TIME_DIGITS: usize = 16;
 
 const WATCH_LOCK: &str = "turn";
@@ -200,17 +200,9 @@ impl<'a> JobName<'a> {
     }
 }
 
-/// A key that stores a job's value, in any queue.
-#[derive(Debug)]
-pub(super) struct JobKey<'a> {
-    pub(super) queue: &'a str,
-}
-
-impl<'a> JobKey<'a> {
-    pub(super) fn parse(key: &'a str) -> Option<Self> {
-        let (path, name) = key.rsplit_once('/')?;
-        let (queue, directory) = path.rsplit_once('/')?;
-        let has_job = Directory::WITH_JOBS.iter().any(|known| known.name() == directory && known.accepts(name));
-        has_job.then_some(Self { queue })
-    }
+/// Returns the name of the queue in which `key` stores a job's value, or `None` for any other key.
+pub(super) fn queue_of(key: &str) -> Option<&str> {
+    let (path, _name) = key.rsplit_once('/')?;
+    let (queue, _directory) = path.rsplit_once('/')?;
+    Layout { queue }.job_name(key).map(|_| queue)
 }

@@ -117,8 +117,8 @@ impl Layout<'_> {
         with!(Self::move_running(fence, writes), allow_when_full = added <= MOST_RESULT_BYTES)
     }
 
-    /// Like [`Layout::finish`], but for a batch, where a lost fence must not fail the other jobs. The reply is a
-    /// [`FinishReply`].
+    /// Like [`Layout::finish`], but for a batch, where a lost fence must not fail the other jobs. Read the reply with
+    /// [`has_finished`].
     pub(in crate::queue) fn finish_in_batch(self, id: &str, fence: Fence, may_have_finished: bool) -> Txn {
         let otherwise = Vec::from_iter(may_have_finished.then(|| txn::get(self.key(Directory::Tries, id))));
         with!(transition(), when = vec![fence.into()], then = self.finish(id), otherwise)
@@ -281,19 +281,11 @@ impl<'a> ClaimReply<'a> {
     }
 }
 
-/// The reply to [`Layout::finish_in_batch`].
-#[derive(Debug)]
-pub(in crate::queue) enum FinishReply {
-    /// This request or an earlier one has finished the job.
-    Finished,
-    Lost,
-}
-
-impl FinishReply {
-    pub(in crate::queue) fn read(reply: &TxnReply) -> Self {
-        let has_no_tries = matches!(reply.results.as_slice(), [TxnResult::Get(None)]);
-        if reply.succeeded || has_no_tries { Self::Finished } else { Self::Lost }
-    }
+/// Returns whether the reply to [`Layout::finish_in_batch`] shows that this request or an earlier one has finished the
+/// job. Otherwise, the job is lost.
+pub(in crate::queue) fn has_finished(reply: &TxnReply) -> bool {
+    let has_no_tries = matches!(reply.results.as_slice(), [TxnResult::Get(None)]);
+    reply.succeeded || has_no_tries
 }
 
 #[cfg(test)]
