@@ -74,9 +74,9 @@ impl<'a> Diff<'a> {
         let directory = stored_directory(left, &stored_directory(right, prefix));
         let exact = [left, right].into_iter().find(|kv| stored_directory(*kv, prefix) != directory);
         Ok(Self {
-            left: Sorted::new(left, &directory, None, None)?,
-            right: Sorted::new(right, &directory, None, None)?,
-            untrimmed: exact.map(|kv| Sorted::new(kv, prefix, None, None)).transpose()?,
+            left: Sorted::new(left, &directory),
+            right: Sorted::new(right, &directory),
+            untrimmed: exact.map(|kv| Sorted::new(kv, prefix)),
             compared: 0,
             on_progress: Box::new(drop),
         })

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::ops::Bound;
 
 use kvdb_core::for_recipes::{directory, with};
-use kvdb_core::{ErrorKind, KvPair, Kvdb, ListOptions, Pages, Result, Retry, Revision, Target, key_text};
+use kvdb_core::{Error, ErrorKind, KvPair, Kvdb, ListOptions, Pages, Result, Retry, Revision, Target, key_text};
 
 /// Lists the keys below a directory in order, one page at a time, so memory use is bounded.
 pub(crate) struct Sorted<'a> {
@@ -15,10 +15,8 @@ pub(crate) struct Sorted<'a> {
     end: Option<String>,
     /// The last key that was returned. A new list starts after it.
     after: Option<String>,
-    /// The revision to read at. If `None`, each restarted list reads the latest state.
-    at: Option<Revision>,
-    keys_only: bool,
-    for_restore: bool,
+    /// If their `at` is `None`, each restarted list reads the latest state.
+    options: ListOptions,
     pages: Option<Pages>,
     queue: VecDeque<KvPair>,
     ended: bool,
@@ -27,48 +25,47 @@ pub(crate) struct Sorted<'a> {
 }
 
 impl<'a> Sorted<'a> {
-    /// Lists the keys below `prefix` and after the key `after`, at a revision or now.
-    pub(crate) fn new(kv: &'a dyn Kvdb, prefix: &str, after: Option<String>, at: Option<Revision>) -> Result<Self> {
+    /// Lists the keys below `prefix` as they are now.
+    pub(crate) fn new(kv: &'a dyn Kvdb, prefix: &str) -> Self {
         let start = stored_directory(kv, prefix);
         // In byte order, `0` follows `/`.
         let end = start.strip_suffix('/').map(|name| format!("{name}0"));
-        // `after` may come from another store that names the directory differently, so it can be out of range.
-        let after = after.filter(|after| key_text::order(after, &start).is_ge());
-        let ended = after.as_ref().is_some_and(|after| !after.starts_with(&start));
+        let options = with!(ListOptions::default(), has_listed_bounds = true);
         let queue = VecDeque::new();
-        Ok(Self {
-            kv,
-            start,
-            end,
-            after,
-            at,
-            keys_only: false,
-            for_restore: false,
-            pages: None,
-            queue,
-            ended,
-            revision: Revision::ZERO,
-        })
+        Self { kv, start, end, after: None, options, pages: None, queue, ended: false, revision: Revision::ZERO }
+    }
+
+    /// Lists only the keys after this one. It may come from another store that names the directory differently, so it can be
+    /// out of range.
+    pub(crate) fn after(self, key: Option<String>) -> Self {
+        let after = key.filter(|key| key_text::order(key, &self.start).is_ge());
+        let ended = after.as_ref().is_some_and(|after| !after.starts_with(&self.start));
+        Self { after, ended, ..self }
+    }
+
+    /// Sets the revision to read at.
+    pub(crate) fn at(self, at: Option<Revision>) -> Self {
+        Self { options: with!(self.options, at), ..self }
     }
 
     /// Sets whether only the names are read. The pairs then have nothing but their key.
     pub(crate) fn keys_only(self, keys_only: bool) -> Self {
-        Self { keys_only, ..self }
+        Self { options: with!(self.options, keys_only), ..self }
     }
 
     /// Also lists what a backup has, and the keys that exist only as parents.
     pub(crate) fn for_restore(self) -> Self {
-        Self { for_restore: true, ..self }
+        Self { options: with!(self.options, for_backup = true, with_parents = true), ..self }
     }
 
     /// Returns the revision of the listing. Unless `at` is set, it is only known after the first read.
     pub(crate) fn revision(&self) -> Revision {
-        self.at.unwrap_or(self.revision)
+        self.options.at.unwrap_or(self.revision)
     }
 
     /// Reads the remaining keys at the revision of the first page.
     pub(crate) fn pin(&mut self) {
-        self.at = Some(self.revision());
+        self.options.at = Some(self.revision());
     }
 
     /// Returns the next pair without removing it.
@@ -99,7 +96,7 @@ impl<'a> Sorted<'a> {
     async fn read(&mut self) -> Result<()> {
         let begun = self.pages.is_some();
         match self.page().await {
-            Err(error) if begun && may_go_on(error.kind(), error.retry()) => self.page().await,
+            Err(error) if begun && may_resume(&error) => self.page().await,
             read => read,
         }
     }
@@ -114,33 +111,19 @@ impl<'a> Sorted<'a> {
         }
     }
 
-    fn options(&self) -> ListOptions {
-        with!(
-            ListOptions::default(),
-            at = self.at,
-            keys_only = self.keys_only,
-            for_backup = self.for_restore,
-            with_parents = self.for_restore,
-            has_listed_bounds = true
-        )
-    }
-
     /// Counts the remaining keys.
     pub(crate) async fn count(&mut self) -> Result<u64> {
         if self.ended {
             return Ok(0);
         }
-        let options = with!(self.options(), count_only = true);
+        let options = with!(self.options.clone(), count_only = true);
         Ok(self.kv.list_opts(self.rest(), options).await?.collect().await?.count)
     }
 
     async fn page(&mut self) -> Result<()> {
         let pages = match &mut self.pages {
             Some(pages) => pages,
-            None => {
-                let options = self.options();
-                self.pages.insert(self.kv.list_opts(self.rest(), options).await?)
-            }
+            None => self.pages.insert(self.kv.list_opts(self.rest(), self.options.clone()).await?),
         };
         // An error ends the list even if keys remain, so the next read must start a new list.
         match pages.next().await.transpose().inspect_err(|_| self.pages = None)? {
@@ -160,8 +143,8 @@ pub(crate) fn stored_directory(kv: &dyn Kvdb, prefix: &str) -> String {
     directory(&kv.info().stored_name(prefix)).into_owned()
 }
 
-fn may_go_on(kind: &ErrorKind, retry: Retry) -> bool {
-    retry == Retry::Safe || matches!(kind, ErrorKind::Compacted { .. } | ErrorKind::Timeout)
+fn may_resume(error: &Error) -> bool {
+    error.retry() == Retry::Safe || matches!(error.kind(), ErrorKind::Compacted { .. } | ErrorKind::Timeout)
 }
 
 /// One step in merging two sorted lists: a key that is in either list or in both.

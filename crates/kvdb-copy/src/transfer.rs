@@ -16,7 +16,7 @@ use kvdb_core::{Error, ErrorKind, Handle, KvPair, Kvdb, KvdbExt, Result, txn};
 /// assert_eq!((moved.keys, moved.is_atomic), (1, true));
 /// # Ok(()) }
 /// ```
-#[derive(Clone, Debug)]
+#[derive(Clone, derive_more::Debug)]
 #[must_use = "call `copy` or `rename`"]
 pub struct Transfer {
     kv: Handle,
@@ -25,12 +25,9 @@ pub struct Transfer {
     is_tree: bool,
     overwrites: bool,
     resumes: bool,
-    on_progress: OnProgress,
+    #[debug("..")]
+    on_progress: Arc<dyn Fn(&TransferProgress) + Send + Sync>,
 }
-
-#[derive(Clone, derive_more::Debug)]
-#[debug("..")]
-struct OnProgress(Arc<dyn Fn(&TransferProgress) + Send + Sync>);
 
 /// The progress of a [`Transfer`] that needs several transactions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,7 +64,7 @@ impl Transfer {
     /// Prepares to transfer a single key. This does not contact the store.
     pub fn key(kv: &Handle, from: &str, to: &str) -> Self {
         let [from, to] = [from, to].map(|name| kv.info().stored_name(name).into_owned());
-        let on_progress = OnProgress(Arc::new(|_| {}));
+        let on_progress = Arc::new(|_: &TransferProgress| {});
         Self { kv: kv.clone(), from, to, is_tree: false, overwrites: false, resumes: false, on_progress }
     }
 
@@ -105,7 +102,7 @@ impl Transfer {
 
     /// Sets a callback that runs before each transaction if the transfer needs more than one. It must not block.
     pub fn on_progress(mut self, callback: impl Fn(&TransferProgress) + Send + Sync + 'static) -> Self {
-        self.on_progress = OnProgress(Arc::new(callback));
+        self.on_progress = Arc::new(callback);
         self
     }
 
@@ -252,7 +249,7 @@ impl Transfer {
         while let left @ 1.. = writer.pending().len() {
             let keys = all as u64;
             let done = (all - left) as u64;
-            (self.on_progress.0)(&match step {
+            (self.on_progress)(&match step {
                 Step::Copy => TransferProgress { keys, copied: done, deleted: 0 },
                 Step::Delete | Step::Move => TransferProgress { keys, copied: keys, deleted: done },
             });

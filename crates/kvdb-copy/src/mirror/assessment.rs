@@ -89,7 +89,7 @@ pub(super) struct Assessment {
 impl Assessment {
     pub(super) async fn of(mut preview: MirrorPreview<'_>, expected: Expectation) -> Result<Self> {
         // Leave the warning about skipped keys to the comparison that follows.
-        preview.silence();
+        preview.names.silence();
         let mut assessment = Self::default();
         while let Some(difference) = preview.next_difference().await? {
             assessment.look_for_loss(&difference, expected);
@@ -110,7 +110,7 @@ impl Assessment {
         Ok(assessment)
     }
 
-    /// Notes if the source has a write that is old enough to have been copied, although the target lacks it.
+    /// Notes if the source has a write that the mirror would already have copied, but that the target lacks.
     fn look_for_loss(&mut self, difference: &Difference, expected: Expectation) {
         let since = |source: &KvPair| match difference.target {
             None if expected.has_every_key => source.created_index,

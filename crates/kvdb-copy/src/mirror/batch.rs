@@ -117,15 +117,14 @@ impl Batch {
         if self.fits(room) {
             return vec![self];
         }
-        let mut parts = vec![Self::default()];
+        let mut parts = Vec::new();
+        let mut part = Self::default();
         for (key, value) in self.changes {
-            let one = Self::of(key, value, room);
-            let rest = match parts.last_mut() {
-                Some(last) => last.merge(one, room).err(),
-                None => Some(one),
-            };
-            parts.extend(rest);
+            if let Err(next) = part.merge(Self::of(key, value, room), room) {
+                parts.push(std::mem::replace(&mut part, next));
+            }
         }
+        parts.push(part);
         parts
     }
 

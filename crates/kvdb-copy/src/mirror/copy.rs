@@ -10,11 +10,10 @@ use super::decision::Refusal;
 use super::leased::is_same;
 use super::names::Names;
 use super::position::{Position, Witness};
-use super::route::Route;
 use super::run::{Run, Stop, stop_for_names_error, stop_for_source_error};
 use super::target::Target;
 use super::{MirrorPreview, MirrorReason, MirrorStage};
-use crate::sorted::{Side, Sorted, next};
+use crate::sorted::{Side, next};
 
 /// After this many unchanged keys, the position is saved even if there is nothing to copy.
 const UNCHANGED_KEYS_PER_POSITION: u64 = 5_000;
@@ -39,18 +38,16 @@ impl Run {
         comparison: Comparison<'_>,
     ) -> Result<(Position, Option<Snapshot>), Stop> {
         let Comparison { reason, begun, intact_at, refusal, expected } = comparison;
-        let Route { from, to, .. } = self.route.clone();
-        let prefix = self.route.directory();
+        let route = self.route.clone();
+        let from = &route.from;
         let snapshot = match self.route.source_has_history() {
             true => None,
-            false => Some(from.snapshot_opts(&[&prefix], kvdb_core::SnapshotOptions::default()).await?),
+            false => Some(from.snapshot_opts(&[&route.directory()], kvdb_core::SnapshotOptions::default()).await?),
         };
         let after = begun.as_ref().and_then(|begun| begun.copied.clone()).filter(|key| !key.is_empty());
-        let mut source = match &snapshot {
-            Some(snapshot) => Sorted::new(snapshot, &prefix, after.clone(), None)?,
-            None => Sorted::new(&from, &prefix, after.clone(), begun.as_ref().map(|begun| begun.revision))?,
-        };
-        let mut present = Sorted::new(&to, &prefix, after.clone(), None)?;
+        let mut source =
+            route.list_source(snapshot.as_ref(), begun.as_ref().map(|it| it.revision)).after(after.clone());
+        let mut present = route.list_target().after(after.clone());
         let is_empty = source.peek().await.map_err(stop_for_source_error)?.is_none();
         if let Some(progress) = intact_at {
             self.check_source(progress).await?;
@@ -66,8 +63,8 @@ impl Run {
             assessment =
                 self.assess(target, snapshot.as_ref(), revision, expected).await.map_err(stop_for_source_error)?;
             if assessment.unexplained.is_none() && !self.settings.compare {
-                assessment.unexplained = target.unexplained();
-            } else if !assessment.all.is_empty() && assessment.unexplained != target.unexplained() {
+                assessment.unexplained.clone_from(&target.position.unexplained);
+            } else if !assessment.all.is_empty() && assessment.unexplained != target.position.unexplained {
                 target.save_unexplained(assessment.unexplained.clone()).await?;
             }
             self.refuse_damage(&assessment, refusal, is_empty)?;
@@ -137,14 +134,14 @@ impl Run {
                 }
             };
             let more = match change {
-                Some(value) => Batch::of(key.clone(), value, target.room()),
+                Some(value) => Batch::of(key.clone(), value, &target.room),
                 None => Batch::default(),
             };
             same += u64::from(more.is_empty());
-            let full = batch.merge(more, target.room()).err();
-            if full.is_some() || same >= UNCHANGED_KEYS_PER_POSITION || !batch.fits(target.room()) {
+            let full = batch.merge(more, &target.room).err();
+            if full.is_some() || same >= UNCHANGED_KEYS_PER_POSITION || !batch.fits(&target.room) {
                 position.newest = newest.take().as_ref().map(Witness::of_put).or(position.newest);
-                check_readable(&from, &mut unlisted).await.map_err(stop_for_source_error)?;
+                check_readable(from, &mut unlisted).await.map_err(stop_for_source_error)?;
                 self.write(target, batch, &position).await?;
                 batch = full.unwrap_or_default();
                 same = 0;
@@ -154,7 +151,7 @@ impl Run {
         position.copied = None;
         position.is_unassessed = false;
         position.newest = newest.as_ref().map(Witness::of_put).or(position.newest);
-        check_readable(&from, &mut unlisted).await.map_err(stop_for_source_error)?;
+        check_readable(from, &mut unlisted).await.map_err(stop_for_source_error)?;
         self.write(target, batch, &position).await?;
         Ok((position, snapshot))
     }
@@ -167,12 +164,8 @@ impl Run {
         revision: Revision,
         expected: Expectation,
     ) -> Result<Assessment> {
-        let route = &self.route;
-        let own = target.own().clone();
-        let preview = match snapshot {
-            Some(snapshot) => MirrorPreview::new(route, own, snapshot, None, self.leased.policy),
-            None => MirrorPreview::new(route, own, &route.from, Some(revision), self.leased.policy),
-        };
+        let preview =
+            MirrorPreview::new(&self.route, target.own().clone(), snapshot, Some(revision), self.leased.policy);
         Assessment::of(preview.await?, expected).await
     }
 
@@ -200,10 +193,7 @@ impl Run {
 
     /// Reads the source's key names from `snapshot` if there is one, and otherwise at `revision`.
     pub(super) async fn names(&mut self, snapshot: Option<&Snapshot>, revision: Revision) -> Result<Names> {
-        match snapshot {
-            Some(snapshot) => Names::read(&self.route, snapshot, None, self.leased.skips()).await,
-            None => Names::read(&self.route, &self.route.from, Some(revision), self.leased.skips()).await,
-        }
+        Names::read(&self.route, self.route.list_source(snapshot, Some(revision)), self.leased.skips()).await
     }
 }
 

@@ -9,7 +9,6 @@
 //! Nothing about these leases is stored. Each pass attaches all such copies to its own leases again.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
@@ -47,12 +46,11 @@ const REMEMBERED_TTLS: usize = 1_024;
 const NAME_BYTES_PER_LEASE: usize = 128 << 10;
 
 /// Shared between the pass, which attaches copies, and the renewals. Both run in the mirror's task.
-#[derive(Clone)]
 pub(super) struct CopyLeases {
     route: Route,
-    attachments: Arc<Mutex<Attachments>>,
-    granted: Arc<Notify>,
-    backlog: Arc<Notify>,
+    attachments: Mutex<Attachments>,
+    granted: Notify,
+    backlog: Notify,
 }
 
 #[derive(Default)]
@@ -94,14 +92,9 @@ impl Attachments {
 
 impl CopyLeases {
     pub(super) fn new(route: &Route) -> Self {
-        let attachments =
-            Attachments { name_overhead: route.to.info().domain.len() + KEY_OVERHEAD, ..Attachments::default() };
-        Self {
-            route: route.clone(),
-            attachments: Arc::new(Mutex::new(attachments)),
-            granted: Arc::default(),
-            backlog: Arc::default(),
-        }
+        let name_overhead = route.to.info().domain.len() + KEY_OVERHEAD;
+        let attachments = Mutex::new(Attachments { name_overhead, ..Attachments::default() });
+        Self { route: route.clone(), attachments, granted: Notify::new(), backlog: Notify::new() }
     }
 
     /// Notes that the mirror has more changes to write than it can keep up with.
@@ -248,11 +241,9 @@ impl CopyLeases {
         let due: Vec<LeaseId> = self.attachments.lock().leases.iter().filter_map(is_due).collect();
         try_join_all(due.iter().map(|lease| self.route.to.keep_alive(lease))).await?;
         for id in due {
-            self.attachments
-                .lock()
-                .leases
-                .entry(id)
-                .and_modify(|lease| lease.renewal = renewal_after(began, lease.ttl));
+            if let Some(lease) = self.attachments.lock().leases.get_mut(&id) {
+                lease.renewal = renewal_after(began, lease.ttl);
+            }
         }
         Ok(())
     }

@@ -17,7 +17,6 @@ use super::position::Position;
 use super::route::Route;
 use super::run::{Run, Stop, stop_for_names_error, stop_for_source_error};
 use super::target::Target;
-use crate::sorted::Sorted;
 
 /// How many copies are read at a time. Few of them should expire before they are replaced.
 const KEYS_PER_READ: usize = 256;
@@ -27,7 +26,7 @@ pub(super) const CURE: &str =
 
 /// Lists the source's leased pairs.
 pub(super) async fn leased_pairs(route: &Route, at: Option<Revision>) -> Result<Vec<KvPair>> {
-    let mut source = Sorted::new(&route.from, &route.directory(), None, at)?;
+    let mut source = route.list_source(None, at);
     let mut pairs = Vec::new();
     while let Some(pair) = source.pop().await? {
         pairs.extend(pair.is_leased().then_some(pair));
@@ -64,7 +63,7 @@ impl Run {
             self.write_leased(target, part, position).await?;
         }
         self.copy_leases.retain(pairs.iter().map(|pair| pair.key.as_str()));
-        if target.omits_leased() != self.leased.omits_leased() {
+        if target.position.omits_leased != self.leased.omits_leased() {
             self.write(target, Batch::default(), position).await?;
         }
         Ok(())
@@ -93,7 +92,7 @@ impl Run {
                     damage.add(&pair.key, MirrorAction::Overwrite);
                 }
             } else if value.is_some() || found.is_some() {
-                batch.set(pair.key.clone(), value, target.room());
+                batch.set(pair.key.clone(), value, &target.room);
             }
         }
         if !batch.is_empty() {

@@ -52,16 +52,12 @@ impl Run {
         // that revision.
         let mut options = with!(WatchOptions::default(), progress = true, reports_every_batch = true);
         options.start = snapshot.map_or(WatchStart::After(position.revision), WatchStart::Snapshot);
-        let watch = self
-            .route
-            .from
-            .watch_opts(kvdb_core::Target::Tree(&self.route.prefix), options)
-            .await
-            .map_err(stop_for_source_error)?;
+        let directory = kvdb_core::Target::Tree(&self.route.prefix);
+        let watch = self.route.from.watch_opts(directory, options).await.map_err(stop_for_source_error)?;
         self.check_source(loss::Progress::of(&position)).await?;
         self.following = Some(Instant::now());
         let ordered = self.route.from.capabilities().contains(Capabilities::ORDERED_UPDATES);
-        let mut tail = Tail::new(watch, ordered, target.room());
+        let mut tail = Tail::new(watch, ordered, &target.room);
         let mut kept = Instant::now();
         let mut newest = position.newest.clone();
         loop {
@@ -84,8 +80,8 @@ impl Run {
             self.progress.read += portion.read;
             let reached = portion.reached.max(self.progress.revision);
             let done = end.is_some_and(|end| reached >= end);
-            let batch = names.translate(portion.batch, target.room()).ok_or(Stop::Compare(MirrorReason::NameClash))?;
-            let mut parts = batch.parts(target.room()).into_iter().peekable();
+            let batch = names.translate(portion.batch, &target.room).ok_or(Stop::Compare(MirrorReason::NameClash))?;
+            let mut parts = batch.parts(&target.room).into_iter().peekable();
             while let Some(part) = parts.next() {
                 if parts.peek().is_none() {
                     if part.is_empty() && !done && kept.elapsed() < IDLE_POSITION_INTERVAL {
@@ -126,13 +122,11 @@ impl Run {
     /// Commits a batch with a position, and adds it to the progress.
     async fn commit(&mut self, target: &mut Target, mut batch: Batch, position: &Position) -> Result<()> {
         self.copy_leases.attach(&mut batch).await?;
-        if batch.is_large(target.room()) {
+        if batch.is_large(&target.room) {
             self.copy_leases.note_backlog();
         }
-        match target
-            .commit(&mut batch, &Position { omits_leased: self.leased.omits_leased(), ..position.clone() })
-            .await
-        {
+        let position = Position { omits_leased: self.leased.omits_leased(), ..position.clone() };
+        match target.commit(&mut batch, &position).await {
             Err(error) if error == ErrorKind::LeaseNotFound => return Err(self.copy_leases.expired()),
             Err(error) if matches!(error.kind(), ErrorKind::NotEmpty | ErrorKind::InvalidArgument) => {
                 let parent = self.copy_leases.leased_parent(&batch).await;

@@ -22,7 +22,6 @@
 //! the position is written at most every 10 s. If a store is unreachable, the mirror retries until it has made no
 //! progress for a minute.
 
-use std::fmt;
 use std::time::Duration;
 
 mod assessment;
@@ -111,6 +110,8 @@ use run::Run;
 /// # Ok(()) }
 /// ```
 #[must_use = "a mirror does nothing until it is run"]
+#[derive(derive_more::Debug)]
+#[debug("Mirror {{ from: {:?}, to: {:?}, prefix: {:?}, settings: {settings:?}, .. }}", route.from, route.to, route.prefix)]
 pub struct Mirror {
     route: Route,
     settings: Settings,
@@ -282,16 +283,5 @@ impl Mirror {
     /// Dropping the future stops the mirror. Its saved position is kept, and its lock is released in the background.
     pub async fn run(self) -> Result<MirrorProgress> {
         Run::new(self).finish().await
-    }
-}
-
-impl fmt::Debug for Mirror {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Mirror")
-            .field("from", &self.route.from)
-            .field("to", &self.route.to)
-            .field("prefix", &self.route.prefix)
-            .field("settings", &self.settings)
-            .finish_non_exhaustive()
     }
 }

@@ -7,7 +7,7 @@ use std::collections::HashMap;
 
 use kvdb_core::for_recipes::Slashes;
 use kvdb_core::key_text::{escape, order};
-use kvdb_core::{Error, KvPair, Kvdb, KvdbExt as _, Result, Revision};
+use kvdb_core::{Error, KvPair, KvdbExt as _, Result};
 
 use super::batch::{Batch, Room};
 use super::route::Route;
@@ -28,21 +28,16 @@ pub(super) struct Names {
 }
 
 impl Names {
-    /// Reads the names from `source`, which is the source's handle or a snapshot of it.
+    /// Reads the names from `source`, which lists the source's keys.
     ///
     /// # Errors
     /// Returns `InvalidArgument` if a key cannot have its own name in the target.
-    pub(super) async fn read(
-        route: &Route,
-        source: &dyn Kvdb,
-        at: Option<Revision>,
-        skips_leased: bool,
-    ) -> Result<Self> {
+    pub(super) async fn read(route: &Route, source: Sorted<'_>, skips_leased: bool) -> Result<Self> {
         if !route.target_trims() {
             return Ok(Self::default());
         }
         let mut names = Self { trims: true, folder: trimmed(&route.prefix), ..Self::default() };
-        let mut source = Sorted::new(source, &route.directory(), None, at)?.keys_only(!skips_leased);
+        let mut source = source.keys_only(!skips_leased);
         while let Some(pair) = source.pop().await? {
             if !(skips_leased && pair.is_leased()) {
                 names.add(&pair.key)?;
@@ -69,7 +64,7 @@ impl Names {
         if self.sources.iter().all(|(name, key)| name == key) {
             return Ok(());
         }
-        let mut target = Sorted::new(&route.to, &route.directory(), None, None)?;
+        let mut target = route.list_target();
         while let Some(copy) = target.pop().await? {
             if let Some(key) = self.renamed_to(&copy.key).filter(|key| order(key, after).is_gt()) {
                 self.copies.insert(key.clone(), copy);

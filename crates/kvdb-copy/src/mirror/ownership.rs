@@ -13,7 +13,6 @@ use super::position::{Position, fingerprint};
 use super::replay::Replay;
 use super::revisions::Revisions;
 use super::route::Route;
-use crate::sorted::Sorted;
 
 /// How many gaps accumulate between two reviews, and between two listings. Each adds about 5 bytes to every commit.
 const GAPS_PER_REVIEW: usize = 256;
@@ -126,7 +125,7 @@ impl Ownership {
             return Ok(true);
         }
         let mut in_use = BTreeSet::from_iter(folder_revision(route).await?);
-        let mut keys = Sorted::new(&route.to, &route.directory(), None, None)?;
+        let mut keys = route.list_target();
         while let Some(pair) = keys.pop().await? {
             if !self.own.contains(pair.modified_index) {
                 in_use.insert(pair.modified_index);
@@ -139,7 +138,7 @@ impl Ownership {
     }
 
     pub(super) async fn has_copies(&self, route: &Route) -> Result<bool> {
-        let mut keys = Sorted::new(&route.to, &route.directory(), None, None)?;
+        let mut keys = route.list_target();
         while let Some(pair) = keys.pop().await? {
             if self.own.contains(pair.modified_index) {
                 return Ok(true);

@@ -11,7 +11,7 @@ use super::revisions::Revisions;
 const FORM: u32 = 1;
 
 /// How much of the source is in the target.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Position {
     pub(super) form: u32,
     /// The identity of the source.
@@ -125,16 +125,7 @@ impl Position {
             revision,
             copied: Some(String::new()),
             selection: Some(selection),
-            committed: None,
-            trim_slashes: None,
-            loss: None,
-            unexplained: None,
-            own: None,
-            intact: None,
-            announced: None,
-            newest: None,
-            is_unassessed: false,
-            omits_leased: None,
+            ..Self::default()
         }
     }
 

@@ -3,12 +3,11 @@
 use std::collections::BTreeSet;
 
 use kvdb_core::for_recipes::is_claim;
-use kvdb_core::{Info, KvPair, Kvdb, Result, Revision};
+use kvdb_core::{Info, KvPair, Kvdb as _, Result, Revision, Snapshot};
 
 use super::Mirror;
 use super::expiring::{check_expiries, leased_pairs};
-use super::leased::is_same;
-use super::leased::{Leased, Policy};
+use super::leased::{Leased, Policy, is_same};
 use super::names::Names;
 use super::revisions::Revisions;
 use super::route::Route;
@@ -41,7 +40,7 @@ pub struct MirrorPreview<'a> {
     pub(super) leased: Leased,
     /// The revisions of other writers' keys that need no change, but must not count as copies.
     pub(super) spared: BTreeSet<Revision>,
-    names: Names,
+    pub(super) names: Names,
     target_info: Info,
 }
 
@@ -87,7 +86,7 @@ impl Mirror {
                 check_expiries(route, &mut leased_pairs(route, None).await?).await?;
             }
             let own = route.stored().await?.map(|stored| stored.ownership.own().clone());
-            MirrorPreview::new(route, own.unwrap_or_default(), &route.from, None, policy).await
+            MirrorPreview::new(route, own.unwrap_or_default(), None, None, policy).await
         }
     }
 }
@@ -100,31 +99,25 @@ pub(super) struct Difference {
 }
 
 impl<'a> MirrorPreview<'a> {
-    /// Compares the target with `from`, which is the source's handle or a snapshot of it.
+    /// Compares the target with `snapshot` if there is one, and otherwise with the source at the revision `at` or now.
     pub(super) async fn new(
         route: &'a Route,
         own: Revisions,
-        from: &'a dyn Kvdb,
+        snapshot: Option<&'a Snapshot>,
         at: Option<Revision>,
         policy: Policy,
     ) -> Result<Self> {
-        let to = &route.to;
-        let mut names = Names::read(route, from, at, policy == Policy::Skip).await?;
+        let mut names = Names::read(route, route.list_source(snapshot, at), policy == Policy::Skip).await?;
         names.read_copies(route, "").await?;
         Ok(Self {
-            source: Sorted::new(from, &route.directory(), None, at)?,
-            target: Sorted::new(to, &route.directory(), None, None)?,
+            source: route.list_source(snapshot, at),
+            target: route.list_target(),
             own,
             leased: Leased::new(policy),
             spared: BTreeSet::new(),
             names,
-            target_info: to.info(),
+            target_info: route.to.info(),
         })
-    }
-
-    /// Suppresses the warning about keys that the target's handle cannot name.
-    pub(super) fn silence(&mut self) {
-        self.names.silence();
     }
 
     /// Returns the next change, or `None` once all keys have been compared.

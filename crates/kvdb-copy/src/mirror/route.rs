@@ -1,12 +1,12 @@
 //! What a mirror copies, from which store to which.
 
 use kvdb_core::for_recipes::Slashes;
-use kvdb_core::{Capabilities, Handle, Kvdb as _, KvdbExt as _, Result, Revision};
+use kvdb_core::{Capabilities, Handle, Kvdb as _, KvdbExt as _, Result, Revision, Snapshot};
 
 use super::ownership::Ownership;
 use super::position::{Position, Selection, identity};
 use super::target::RECIPE;
-use crate::sorted::stored_directory;
+use crate::sorted::{Sorted, stored_directory};
 
 #[derive(Clone)]
 pub(super) struct Route {
@@ -44,6 +44,18 @@ impl Route {
     /// Returns whether the source can be read and followed from a past revision.
     pub(super) fn source_has_history(&self) -> bool {
         self.from.capabilities().contains(Capabilities::REVISION_READS | Capabilities::WATCH_RESUME)
+    }
+
+    /// Lists the source's keys from `snapshot` if there is one, and otherwise at the revision `at` or now.
+    pub(super) fn list_source<'a>(&'a self, snapshot: Option<&'a Snapshot>, at: Option<Revision>) -> Sorted<'a> {
+        match snapshot {
+            Some(snapshot) => Sorted::new(snapshot, &self.directory()),
+            None => Sorted::new(&self.from, &self.directory()).at(at),
+        }
+    }
+
+    pub(super) fn list_target(&self) -> Sorted<'_> {
+        Sorted::new(&self.to, &self.directory())
     }
 
     pub(super) async fn is_source_empty(&self) -> Result<bool> {

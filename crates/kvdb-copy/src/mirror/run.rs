@@ -1,5 +1,6 @@
 //! One run of a mirror. It retries after outages, holds the lock, and makes passes over the source.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use kvdb_core::for_recipes::{Deadline, with};
@@ -30,7 +31,7 @@ pub(super) struct Run {
     pub(super) settings: Settings,
     on_progress: Option<OnProgress>,
     pub(super) leased: Leased,
-    pub(super) copy_leases: CopyLeases,
+    pub(super) copy_leases: Arc<CopyLeases>,
     /// Whether the check that refuses an empty source has passed.
     is_checked: bool,
     /// Why the next pass must compare all keys, whatever the position is.
@@ -51,7 +52,7 @@ impl Run {
     pub(super) fn new(Mirror { route, settings, on_progress }: Mirror) -> Self {
         Self {
             leased: Leased::new(Policy::of(&settings)),
-            copy_leases: CopyLeases::new(&route),
+            copy_leases: Arc::new(CopyLeases::new(&route)),
             pending_comparison: settings.compare.then_some(MirrorReason::Asked),
             route,
             settings,
@@ -115,7 +116,7 @@ impl Run {
             self.is_checked = true;
         }
         let lock = self.acquire_lock().await?;
-        let copy_leases = self.copy_leases.clone();
+        let copy_leases = Arc::clone(&self.copy_leases);
         let done = tokio::select! {
             biased;
             error = copy_leases.maintain() => Err(error),
@@ -187,7 +188,7 @@ impl Run {
     async fn mirror_while_locked(&mut self, lock: &LockGuard) -> Result<()> {
         let mut target = Target::new(&self.route, &self.settings, lock.fence())?;
         if self.route.from.engine().overlaps(self.route.to.engine(), &self.route.directory())?
-            && target.is_same_store(&self.route.from).await?
+            && target.is_locked_in(&self.route.from).await?
         {
             let message = "source and target are the same keys of one store; mirror to another domain or store";
             return Err(Error::invalid(message));

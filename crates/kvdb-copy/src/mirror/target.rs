@@ -33,8 +33,8 @@ pub(super) struct Target {
     /// The position's key and the revision of its last write, which is zero if the key does not exist.
     kept: Fence,
     /// The position as of that write. It is only meaningful once the target has a position of this source.
-    position: Position,
-    room: Room,
+    pub(super) position: Position,
+    pub(super) room: Room,
     ownership: Ownership,
     /// Whether each write is conditional on its key being a copy, or absent.
     spares_others: bool,
@@ -71,17 +71,8 @@ impl Target {
         format!("kvdb-{RECIPE}/{}", directory(prefix))
     }
 
-    pub(super) fn room(&self) -> &Room {
-        &self.room
-    }
-
     pub(super) const fn own(&self) -> &Revisions {
         self.ownership.own()
-    }
-
-    /// Returns [`Position::omits_leased`] as it is stored.
-    pub(super) const fn omits_leased(&self) -> Option<bool> {
-        self.position.omits_leased
     }
 
     /// Returns the newest revision of the target that this mirror has written or read.
@@ -108,11 +99,6 @@ impl Target {
     /// Returns whether the target has a position, of whichever source.
     pub(super) fn has_position(&self) -> bool {
         self.kept.written > Revision::ZERO
-    }
-
-    /// Returns [`Position::unexplained`] as it is stored.
-    pub(super) fn unexplained(&self) -> Option<String> {
-        self.position.unexplained.clone()
     }
 
     pub(super) async fn save_unexplained(&mut self, unexplained: Option<String>) -> Result<()> {
@@ -279,7 +265,12 @@ impl Target {
                 self.note_commit(if self.spares_others { changes } else { &[] }, *revision);
             }
             Part::Conflict(changes) => {
-                self.still_ours().await?;
+                if !self.is_locked_in(&self.route.to).await? {
+                    return Err(Error::new(
+                        ErrorKind::LockLost,
+                        "another mirror may write here now; nothing was written",
+                    ));
+                }
                 let kept = self.route.to.engine().peek(&self.kept.key).await?;
                 let is_unchanged = kept.map_or(Revision::ZERO, |(_, written)| written) == self.kept.written;
                 if !is_unchanged || !self.spares_others || changes.is_empty() {
@@ -324,17 +315,9 @@ impl Target {
         Ok(())
     }
 
-    async fn still_ours(&self) -> Result<()> {
-        let held = self.route.to.engine().peek(&self.lock.key).await?;
-        if held.is_some_and(|(_, token)| token == self.lock.written) {
-            return Ok(());
-        }
-        Err(Error::new(ErrorKind::LockLost, "another mirror may write here now; nothing was written"))
-    }
-
-    /// Returns whether `other` is the same store as the target, by checking whether it contains this mirror's lock.
-    pub(super) async fn is_same_store(&self, other: &Handle) -> Result<bool> {
-        let seen = other.engine().peek(&self.lock.key).await?;
+    /// Returns whether `store` has this mirror's lock. Only the target can have it, whichever handle is used.
+    pub(super) async fn is_locked_in(&self, store: &Handle) -> Result<bool> {
+        let seen = store.engine().peek(&self.lock.key).await?;
         Ok(seen.is_some_and(|(_, token)| token == self.lock.written))
     }
 }

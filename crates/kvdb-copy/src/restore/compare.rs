@@ -129,7 +129,7 @@ impl<'a> Comparison<'a, '_> {
         let restore = self.restore;
         let info = restore.kv.info();
         let mut dumped = below(&restore.dump.pairs, directory).iter().peekable();
-        let mut stored = Sorted::new(&restore.kv, directory, None, None)?.for_restore();
+        let mut stored = Sorted::new(&restore.kv, directory).for_restore();
         let mut unreported = 0;
         while let Some(found) = stored.pop().await? {
             if info.stored_name(&found.key) != found.key {
@@ -163,14 +163,14 @@ impl<'a> Comparison<'a, '_> {
         self.add(key, find(&self.restore.dump.pairs, key), found);
         self.note_revision(listing.revision);
         if let Some(semaphore) = key.strip_suffix("/.lock").filter(|_| self.has_flags) {
-            let mut contenders = Sorted::new(kv, semaphore, None, None)?.for_restore();
+            let mut contenders = Sorted::new(kv, semaphore).for_restore();
             while let Some(pair) = contenders.pop().await? {
                 self.semaphores.extend(semaphore_of(&pair));
             }
         }
         let children = format!("{key}/");
         if let Some(tree) = self.tree.as_mut().filter(|_| found.is_some() && !self.scope.is_in_directories(&children)) {
-            let mut children = Sorted::new(kv, &children, None, None)?.for_restore();
+            let mut children = Sorted::new(kv, &children).for_restore();
             while let Some(child) = children.pop().await? {
                 if !self.scope.single_keys.contains(&child.key) {
                     tree.keep(&child.key);

@@ -10,7 +10,6 @@ mod scope;
 mod selection;
 mod write;
 
-use std::fmt;
 use std::sync::Arc;
 
 use kvdb_core::{Dump, Handle, LeasedKeys, Result};
@@ -49,6 +48,8 @@ pub use self::write::Restored;
 /// # Ok(()) }
 /// ```
 #[must_use = "a restore does nothing until it is run"]
+#[derive(derive_more::Debug)]
+#[debug("Restore {{ kv: {kv:?}, keys: {}, .. }}", dump.pairs.len())]
 pub struct Restore {
     kv: Handle,
     /// Its pairs are sorted, and have the names under which the store keeps them.
@@ -168,11 +169,5 @@ impl Restore {
     /// If you drop the future, some changes may have been written. Run the restore again to write the rest.
     pub async fn run(&self) -> Result<Restored> {
         self.preview().await?.run().await
-    }
-}
-
-impl fmt::Debug for Restore {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Restore").field("kv", &self.kv).field("keys", &self.dump.pairs.len()).finish_non_exhaustive()
     }
 }

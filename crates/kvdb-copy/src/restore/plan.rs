@@ -1,7 +1,6 @@
 //! What a restore is going to change, and the reasons for which it may refuse to.
 
 use std::collections::BTreeSet;
-use std::fmt;
 use std::io::{self, Write};
 use std::time::SystemTime;
 
@@ -19,6 +18,8 @@ use crate::MirrorAction;
 const NAMED: usize = 20;
 
 /// What a restore is going to change, and the state that it replaces. Returned by [`Restore::preview`].
+#[derive(derive_more::Debug)]
+#[debug("RestorePlan {{ changes: {}, .. }}", differences.changes.len())]
 pub struct RestorePlan<'a> {
     restore: &'a Restore,
     scope: Scope<'a>,
@@ -228,10 +229,4 @@ fn some_of<T>(items: &[T], describe: impl Fn(&T) -> String) -> String {
     let (first, others) = items.split_at(items.len().min(NAMED));
     let more = if others.is_empty() { String::new() } else { format!(", and {} more", others.len()) };
     Vec::from_iter(first.iter().map(describe)).join(", ") + &more
-}
-
-impl fmt::Debug for RestorePlan<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("RestorePlan").field("changes", &self.changes().len()).finish_non_exhaustive()
-    }
 }
