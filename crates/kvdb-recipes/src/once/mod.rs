@@ -351,19 +351,14 @@ impl Once {
 
     /// Retries `step` through outages until the `wait` limit has passed.
     async fn retry<T, F: Future<Output = Result<T>>>(&self, began: Instant, step: impl Fn() -> F) -> Result<T> {
-        let mut backoff = Backoff::new();
-        loop {
-            match step().await {
-                Err(error)
-                    if (Remedy::Restart.ends(&error) || error == ErrorKind::LockLost)
-                        && began.elapsed() < self.wait =>
-                {
-                    tracing::debug!(%error, job = self.name, "waiting for the store");
-                    backoff.pause().await;
-                }
-                result => return result,
+        let may_retry = |error: &Error| {
+            let waits = (Remedy::Restart.ends(error) || *error == ErrorKind::LockLost) && began.elapsed() < self.wait;
+            if waits {
+                tracing::debug!(%error, job = self.name, "waiting for the store");
             }
-        }
+            waits
+        };
+        Backoff::retry(step, may_retry).await
     }
 
     async fn take_turn(&self, number: u64, mut options: LockOptions) -> Result<Waited> {

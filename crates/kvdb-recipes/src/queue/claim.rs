@@ -231,13 +231,7 @@ fn gone(queue: &Queue, candidate: &Candidate) -> ClaimOutcome {
 /// may be causing the error.
 pub(super) async fn retry<T, F: Future<Output = Result<T>>>(queue: &Queue, write: impl Fn() -> F) -> Result<T> {
     let began = Instant::now();
-    let mut backoff = Backoff::new();
-    loop {
-        match write().await {
-            Err(error) if can_pass(&queue.kv, &error) && began.elapsed() < queue.ttl => backoff.pause().await,
-            written => return written,
-        }
-    }
+    Backoff::retry(write, |error| can_pass(&queue.kv, error) && began.elapsed() < queue.ttl).await
 }
 
 impl SentRequest {

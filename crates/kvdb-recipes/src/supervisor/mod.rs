@@ -186,25 +186,27 @@ impl<'a> Supervisor<'a> {
 
     /// Logs a store error and returns `Ok` if it is transient. Otherwise, returns the error.
     pub(crate) fn tolerate(&self, error: Error) -> Result<()> {
-        if is_interruption(&error) {
+        if self.may_retry(&error) { Ok(()) } else { Err(error) }
+    }
+
+    /// Returns whether a store error is transient, and logs it if so.
+    fn may_retry(&self, error: &Error) -> bool {
+        if is_interruption(error) {
             tracing::debug!(%error, name = self.name, "waiting for the store");
-            return Ok(());
+            return true;
         }
         let is_tolerated = match (error.kind(), *self.contact.lock()) {
             (_, Contact::None) => false,
             (ErrorKind::PermissionDenied, Contact::Read(at)) => at.elapsed() > FIRST_WRITE_WINDOW,
             (ErrorKind::Serialization, _) => true,
-            _ => can_pass(self.kv, &error),
+            _ => can_pass(self.kv, error),
         };
-        if !is_tolerated {
-            return Err(error);
-        }
         let mut logged_at = self.logged_at.lock();
-        if logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
+        if is_tolerated && logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
             *logged_at = Some(Instant::now());
             tracing::warn!(event = "call_refused", %error, name = self.name, "the store refused a call; retrying");
         }
-        Ok(())
+        is_tolerated
     }
 
     /// Retries `step` as long as its errors are transient. Returns `None` on shutdown.
@@ -232,22 +234,14 @@ impl<'a> Supervisor<'a> {
         owned: &impl Owned,
         write: impl Fn() -> F,
     ) -> Ended {
-        let writing = async {
-            let mut backoff = Backoff::new();
-            loop {
-                match write().await {
-                    Ok(()) => return Ended::Done,
-                    Err(error) if error == ErrorKind::LockLost => return Ended::Lost,
-                    Err(error) => match self.tolerate(error) {
-                        Ok(()) => backoff.pause().await,
-                        Err(error) => return Ended::Failed(error.into()),
-                    },
-                }
-            }
-        };
+        let writing = Backoff::retry(write, |error| *error != ErrorKind::LockLost && self.may_retry(error));
         tokio::select! {
             biased;
-            ended = writing => ended,
+            written = writing => match written {
+                Ok(()) => Ended::Done,
+                Err(error) if error == ErrorKind::LockLost => Ended::Lost,
+                Err(error) => Ended::Failed(error.into()),
+            },
             () = owned.lost() => Ended::Lost,
         }
     }
