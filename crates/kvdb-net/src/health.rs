@@ -15,7 +15,7 @@ const LAST_EJECTION: Duration = Duration::from_secs(10);
 
 /// Whether new calls should go to a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum State {
+pub enum ServerHealth {
     /// New calls should go to the server.
     Healthy,
     /// The server has not replied for too long, and this call of [`Health::state`] has ejected it. Its connection may
@@ -77,13 +77,13 @@ impl Health {
     }
 
     /// Returns whether new calls should go to the server. Ejects it if it is suspect.
-    pub fn state(&self) -> State {
+    pub fn state(&self) -> ServerHealth {
         let (since, now) = (self.unanswered_since.load(Relaxed), self.now());
         if since != 0 && now.saturating_sub(since) > millis(SUSPECT_AFTER) {
             self.failed();
-            return State::Suspect;
+            return ServerHealth::Suspect;
         }
-        if self.ejected_until.load(Relaxed) > now { State::Ejected } else { State::Healthy }
+        if self.ejected_until.load(Relaxed) > now { ServerHealth::Ejected } else { ServerHealth::Healthy }
     }
 }
 
@@ -105,17 +105,17 @@ mod tests {
     async fn a_server_is_suspect_once_its_first_open_call_has_waited_too_long() {
         let health = Health::default();
         advance(ms(1_000_000)).await;
-        assert_eq!(health.state(), State::Healthy, "nothing was asked");
+        assert_eq!(health.state(), ServerHealth::Healthy, "nothing was asked");
         health.asked();
         advance(ms(400)).await;
         health.asked();
         advance(ms(100)).await;
-        assert_eq!(health.state(), State::Healthy);
+        assert_eq!(health.state(), ServerHealth::Healthy);
         advance(ms(1)).await;
-        assert_eq!(health.state(), State::Suspect, "the later call does not hide the first");
-        assert_eq!(health.state(), State::Ejected);
+        assert_eq!(health.state(), ServerHealth::Suspect, "the later call does not hide the first");
+        assert_eq!(health.state(), ServerHealth::Ejected);
         health.replied();
-        assert_eq!(health.state(), State::Healthy);
+        assert_eq!(health.state(), ServerHealth::Healthy);
     }
 
     #[tokio::test(start_paused = true)]
@@ -124,13 +124,13 @@ mod tests {
         for ejection in [200, 400, 800, 1600, 3200, 6400, 10_000, 10_000] {
             health.failed();
             advance(ms(ejection - 1)).await;
-            assert_eq!(health.state(), State::Ejected, "{ejection}");
+            assert_eq!(health.state(), ServerHealth::Ejected, "{ejection}");
             advance(ms(1)).await;
-            assert_eq!(health.state(), State::Healthy, "{ejection}");
+            assert_eq!(health.state(), ServerHealth::Healthy, "{ejection}");
         }
         health.replied();
         health.failed();
         advance(ms(200)).await;
-        assert_eq!(health.state(), State::Healthy, "the reply made it start again");
+        assert_eq!(health.state(), ServerHealth::Healthy, "the reply made it start again");
     }
 }

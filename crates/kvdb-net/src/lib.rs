@@ -44,7 +44,7 @@ pub use endpoint::{Endpoint, parse_endpoints, uses_tls};
 pub use error::{Call, Effect, Failure, compacted, future_revision, root_cause};
 pub use feed::{Batches, Source, backoff, feed};
 pub use group::{Grouped, Grouping};
-pub use health::{Health, State};
+pub use health::{Health, ServerHealth};
 pub use lookups::Lookups;
 pub use one_store::{Disagreement, Identity, OneStore, Question};
 pub use options::{DEFAULT_TIMEOUT, invalid, password, timeout, user};

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use kvdb_core::Result;
 use kvdb_core::backend::Gate;
-use kvdb_net::{Endpoint, Health, Lookups, Pool, Server, State, invalid};
+use kvdb_net::{Endpoint, Health, Lookups, Pool, Server, ServerHealth, invalid};
 use parking_lot::Mutex;
 use reqwest::{RequestBuilder, Response};
 use rustls::pki_types::ServerName;
@@ -54,7 +54,7 @@ pub(crate) struct Agent {
 
 impl Server for Agent {
     fn is_ejected(&self) -> bool {
-        self.health.state() != State::Healthy
+        self.health.state() != ServerHealth::Healthy
     }
 }
 

@@ -49,7 +49,7 @@ async fn single(client: &Client, op: &Op) -> Result<Outcome> {
                 let response = kv.delete(span.key, Some(options)).await.map_err(failed)?.0;
                 (shown(response.header.as_ref()).map_err(unsure)?, deleted(response))
             }
-            None => (crate::keys::read::present(client, crate::keys::range::probe_key(range)).await?, NOTHING_DELETED),
+            None => (crate::keys::read::present(client, crate::keys::range::start_key(range)).await?, NOTHING_DELETED),
         },
     };
     Ok(Outcome::Committed { revision, results: vec![result] })

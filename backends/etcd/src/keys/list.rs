@@ -15,7 +15,7 @@ use kvdb_net::{ByAge, Call};
 use crate::connection::cluster::Cluster;
 use crate::convert::{entry, shown};
 use crate::error::error;
-use crate::keys::range::{Span, probe_key};
+use crate::keys::range::{Span, start_key};
 use crate::keys::read::{ReadMode, explain};
 
 /// The bounds for the number of keys in the first page, which requests one key per kilobyte of page size. Most lists
@@ -80,7 +80,7 @@ pub(crate) fn page_of(mut response: PbRangeResponse, scan: &Scan, revision: Revi
 pub(crate) fn list(cluster: &Arc<Cluster>, range: &KeyRange, scan: &Scan) -> BoxStream<'static, Result<Page>> {
     let lister = Lister {
         cluster: Arc::clone(cluster),
-        probe: probe_key(range),
+        probe: start_key(range),
         scan: scan.clone(),
         left: scan.limit.unwrap_or(usize::MAX),
         count: None,

@@ -55,7 +55,7 @@ impl Span {
 }
 
 /// Returns a valid key at the start of the range. Reading it returns the store's revision.
-pub(crate) fn probe_key(range: &KeyRange) -> Vec<u8> {
+pub(crate) fn start_key(range: &KeyRange) -> Vec<u8> {
     match &range.start {
         Bound::Included(key) | Bound::Excluded(key) if !key.is_empty() => key.as_bytes().to_vec(),
         _ => vec![0],

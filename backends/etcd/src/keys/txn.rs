@@ -114,13 +114,14 @@ fn writes(txn: &NativeTxn) -> bool {
     })
 }
 
-struct Request {
+/// A transaction in etcd's form. Unlike a [`Txn`], it can still be inspected and extended.
+struct TxnParts {
     compares: Vec<Compare>,
     then: Vec<TxnOp>,
     otherwise: Vec<TxnOp>,
 }
 
-impl Request {
+impl TxnParts {
     fn into_txn(self) -> Txn {
         Txn::new().when(self.compares).and_then(self.then).or_else(self.otherwise)
     }
@@ -128,12 +129,12 @@ impl Request {
 
 /// Converts a transaction to etcd's form. If its compares cannot hold, only its `otherwise` branch is sent, without
 /// compares.
-fn lower(txn: &NativeTxn) -> Result<Request> {
+fn lower(txn: &NativeTxn) -> Result<TxnParts> {
     if never(txn) {
-        return Ok(Request { compares: Vec::new(), then: branch(&txn.otherwise, &[])?, otherwise: Vec::new() });
+        return Ok(TxnParts { compares: Vec::new(), then: branch(&txn.otherwise, &[])?, otherwise: Vec::new() });
     }
     let compares = txn.compares.iter().filter(|compare| known(compare).is_none()).filter_map(lower_compare);
-    Ok(Request {
+    Ok(TxnParts {
         compares: compares.collect(),
         then: branch(&txn.then, &absent(txn))?,
         otherwise: branch(&txn.otherwise, &[])?,

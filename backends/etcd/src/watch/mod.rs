@@ -23,7 +23,7 @@ use crate::connection::client::Client;
 use crate::connection::cluster::Cluster;
 use crate::convert::{entry, mismatched, number, revision, shown};
 use crate::error::{error, status_error};
-use crate::keys::range::{Span, probe_key};
+use crate::keys::range::{Span, start_key};
 use crate::keys::read::{present, range};
 use lineage::{Broken, Lineage, diverged, restored};
 use proxy::Peer;
@@ -140,7 +140,7 @@ async fn create(client: &Client, spec: &WatchSpec, span: Span) -> Result<(WatchS
 
 /// Returns the feed of a range that cannot contain a key.
 async fn quiet(watches: &Arc<Watches>, spec: &WatchSpec) -> Result<Feed> {
-    let revision = present(&*watches.cluster.client()?, probe_key(&spec.range)).await?;
+    let revision = present(&*watches.cluster.client()?, start_key(&spec.range)).await?;
     if let Some(after) = spec.after
         && after > revision
     {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering::Relaxed};
 
 use kvdb_core::backend::Gate;
-use kvdb_net::{Attempts, Health, Lookups, Pool, Server, State};
+use kvdb_net::{Attempts, Health, Lookups, Pool, Server, ServerHealth};
 use parking_lot::Mutex;
 
 use crate::config::PostgresConfig;
@@ -50,7 +50,7 @@ pub(crate) struct Host {
 
 impl Server for Host {
     fn is_ejected(&self) -> bool {
-        self.health.state() != State::Healthy
+        self.health.state() != ServerHealth::Healthy
     }
 }
 

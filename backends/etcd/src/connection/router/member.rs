@@ -12,7 +12,7 @@ use http::uri::{Authority, Scheme};
 use http::{Request, Response, Uri};
 use hyper::client::conn::TrySendError;
 use hyper::client::conn::http2::SendRequest;
-use kvdb_net::{ConnectError, Endpoint, Health, Lookups, Server, State};
+use kvdb_net::{ConnectError, Endpoint, Health, Lookups, Server, ServerHealth};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -45,11 +45,11 @@ impl Server for Member {
     /// in flight on the old connection may still get a reply.
     fn is_ejected(&self) -> bool {
         let state = self.health.state();
-        if state == State::Suspect {
+        if state == ServerHealth::Suspect {
             self.connection.store(None);
             tracing::debug!(endpoint = %self.endpoint, "a member of etcd does not reply; calls go elsewhere");
         }
-        state != State::Healthy
+        state != ServerHealth::Healthy
     }
 }
 

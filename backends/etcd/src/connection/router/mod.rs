@@ -17,7 +17,7 @@ use etcd_client::Channel;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt};
 use http::{HeaderValue, Request, Response};
-use kvdb_net::{ConnectError, Disagreement, Endpoint, OneStore, Pool, Question, Server, State};
+use kvdb_net::{ConnectError, Disagreement, Endpoint, OneStore, Pool, Question, Server, ServerHealth};
 use tokio::time::{Instant, sleep};
 use tonic::body::Body;
 use tonic::{Code, Status};
@@ -218,7 +218,8 @@ impl Router {
         }
         let connection = member.connection()?;
         // Start the search here, because calls with a short timeout are cancelled before they count as late.
-        if pool.servers().len() == 1 && connection.patience.is_least() && member.health.state() == State::Suspect {
+        if pool.servers().len() == 1 && connection.patience.is_least() && member.health.state() == ServerHealth::Suspect
+        {
             self.failover.start(self.search(member, &connection));
         }
         Some((Arc::clone(member), connection))
