@@ -1,7 +1,7 @@
 //! Resolves a host and orders its addresses, because one name often resolves to all servers of a cluster. An address is
 //! *avoided*, that is, tried last, once it has failed or been too slow.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::net::SocketAddr;
 
@@ -15,23 +15,16 @@ const REMEMBERED: usize = 256;
 /// The avoided addresses, oldest first. All handles share them, because a server that fails for one handle fails for all.
 static AVOIDED: Mutex<VecDeque<SocketAddr>> = Mutex::new(VecDeque::new());
 
-/// The overrides from [`set_addresses`], oldest first.
-static RECORDS: Mutex<Vec<Record>> = Mutex::new(Vec::new());
-
-struct Record {
-    host: String,
-    port: u16,
-    addresses: Vec<SocketAddr>,
-}
+/// The overrides from [`set_addresses`], indexed by `host:port`.
+static OVERRIDES: Mutex<BTreeMap<String, Vec<SocketAddr>>> = Mutex::new(BTreeMap::new());
 
 /// Returns the addresses of a host in the system's order, but with avoided ones last.
 ///
 /// # Errors
 /// Fails if the system's resolver fails.
 pub async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
-    let is_wanted = |record: &&Record| record.host == host && record.port == port;
-    let recorded = RECORDS.lock().iter().rfind(is_wanted).map(|record| record.addresses.clone());
-    let mut addresses = match recorded {
+    let overridden = OVERRIDES.lock().get(&format!("{host}:{port}")).cloned();
+    let mut addresses = match overridden {
         Some(addresses) => addresses,
         None => system_addresses(host, port).await?,
     };
@@ -52,5 +45,5 @@ pub fn avoid(address: SocketAddr) {
 
 /// Replaces the system's resolver for one host and port in this process. It is for tests, which cannot change the DNS.
 pub fn set_addresses(host: &str, port: u16, addresses: Vec<SocketAddr>) {
-    RECORDS.lock().push(Record { host: host.to_owned(), port, addresses });
+    OVERRIDES.lock().insert(format!("{host}:{port}"), addresses);
 }

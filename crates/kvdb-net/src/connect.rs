@@ -21,7 +21,6 @@ use tokio_rustls::TlsConnector;
 use crate::addresses::{avoid, resolve};
 use crate::endpoint::Endpoint;
 use crate::error::root_cause;
-use crate::lookups::Unanswered;
 use crate::tls::{tls_error, tls_problem};
 
 /// How long to wait for an address before also trying the next one. RFC 8305, section 5, recommends 250 ms for TCP alone.
@@ -51,6 +50,8 @@ pub enum ConnectError {
     Protocol(&'static str),
     /// The server did not reply in this time.
     Timeout(Duration),
+    /// The DNS did not reply in time. The text names the hosts.
+    DnsTimeout(String),
 }
 
 impl fmt::Display for ConnectError {
@@ -60,6 +61,7 @@ impl fmt::Display for ConnectError {
             Self::Tls(error) => write!(f, "TLS: {error}"),
             Self::Closed(message) | Self::Protocol(message) => f.write_str(message),
             Self::Timeout(limit) => write!(f, "no reply within {limit:?}"),
+            Self::DnsTimeout(message) => f.write_str(message),
         }
     }
 }
@@ -90,7 +92,7 @@ impl From<ConnectError> for Error {
                 Self::new(ErrorKind::Timeout, format!("the server did not reply within {limit:?}"))
                     .with_retry(Retry::Safe)
             }
-            _ if error.is_timeout() => Self::new(ErrorKind::Timeout, error.to_string()).with_retry(Retry::Safe),
+            ConnectError::DnsTimeout(message) => Self::new(ErrorKind::Timeout, message).with_retry(Retry::Safe),
             _ => Self::new(ErrorKind::Unavailable, format!("the server cannot be reached: {error}")),
         }
     }
@@ -217,11 +219,7 @@ impl ConnectError {
     /// Returns whether the server or the DNS did not reply in time.
     #[must_use]
     pub fn is_timeout(&self) -> bool {
-        match self {
-            Self::Timeout(_) => true,
-            Self::Io(error) => error.get_ref().is_some_and(|cause| cause.is::<Unanswered>()),
-            Self::Tls(_) | Self::Closed(_) | Self::Protocol(_) => false,
-        }
+        matches!(self, Self::Timeout(_) | Self::DnsTimeout(_))
     }
 }
 

@@ -51,5 +51,4 @@ pub use options::{DEFAULT_TIMEOUT, invalid, password, timeout, user};
 pub use pages::{list, pages};
 pub use pool::{Candidate, Pool, Server};
 pub use range::{ByAge, common_prefix, half_open, key_of, successor};
-pub use renewed::Renewed;
 pub use tls::{TlsOptions, provider, tls_problem, without_tls};

@@ -17,10 +17,10 @@
 //! and [`Lookups::with_deadline`].
 
 use std::collections::BTreeMap;
+use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::time::Duration;
-use std::{fmt, io};
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -84,7 +84,7 @@ impl Lookups {
         let mut lookup = pin!(timeout(LOOKUP_TIMEOUT.max(self.dial_timeout), self.hedged_lookup(endpoint)));
         let result = loop {
             match timeout(RECORD_INTERVAL, &mut lookup).await {
-                Ok(result) => break result.map_err(|_| Unanswered::error(std::slice::from_ref(host)))?,
+                Ok(result) => break result.map_err(|_| no_answer_for(std::slice::from_ref(host)))?,
                 Err(_) => self.note_pending(endpoint, began),
             }
         };
@@ -92,7 +92,8 @@ impl Lookups {
         if let Err(error) = &result
             && took >= self.dial_timeout
         {
-            return Err(Unanswered(format!("the DNS lookup of `{host}` failed after {took:.0?}: {error}")).into());
+            let message = format!("the DNS lookup of `{host}` failed after {took:.0?}: {error}");
+            return Err(ConnectError::DnsTimeout(message));
         }
         if let Some(record) = self.records.lock().get_mut(&endpoint.authority()) {
             record.unanswered_since = None;
@@ -145,7 +146,7 @@ impl Lookups {
         let recent = records.values().filter(|record| record.updated.elapsed() < RECORD_TTL);
         let found = recent.filter(|record| record.unanswered_since.is_some_and(|since| counts(record, since)));
         let names: Vec<String> = found.map(|record| record.host.clone()).collect();
-        (names.len() >= hosts.max(1)).then(|| Unanswered::error(&names))
+        (names.len() >= hosts.max(1)).then(|| no_answer_for(&names))
     }
 
     /// Returns whether a slow lookup has been pending at any time since `start`.
@@ -238,28 +239,8 @@ async fn poll<T>(check: impl Fn() -> Option<T>) -> T {
     }
 }
 
-/// The cause of a [`ConnectError::Io`] that stands for a DNS timeout.
-#[derive(Debug)]
-pub(crate) struct Unanswered(String);
-
-impl Unanswered {
-    fn error(hosts: &[String]) -> ConnectError {
-        Self(format!("the DNS has not answered for `{}`: check the name servers", hosts.join("`, `"))).into()
-    }
-}
-
-impl fmt::Display for Unanswered {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for Unanswered {}
-
-impl From<Unanswered> for ConnectError {
-    fn from(cause: Unanswered) -> Self {
-        Self::Io(io::Error::new(io::ErrorKind::TimedOut, cause))
-    }
+fn no_answer_for(hosts: &[String]) -> ConnectError {
+    ConnectError::DnsTimeout(format!("the DNS has not answered for `{}`: check the name servers", hosts.join("`, `")))
 }
 
 #[cfg(test)]

@@ -137,18 +137,13 @@ impl<I: Identity> OneStore<I> {
         ask: impl Fn() -> Vec<Question<I>> + Send + 'static,
     ) -> Result<(), Disagreement> {
         self.move_to(server, ask);
-        let mut changes = None;
         loop {
             match &self.finding.borrow().verdict {
                 Verdict::Agreed => return Ok(()),
                 Verdict::Refused(disagreement) => return Err(disagreement.clone()),
                 Verdict::Pending => {}
             }
-            match &mut changes {
-                // Look again after subscribing, so that no change is missed.
-                None => changes = Some(self.finding.subscribe()),
-                Some(changes) => drop(changes.changed().await),
-            }
+            let _ = self.finding.subscribe().wait_for(|finding| !matches!(finding.verdict, Verdict::Pending)).await;
         }
     }
 

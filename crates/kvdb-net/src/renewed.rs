@@ -1,7 +1,6 @@
 //! Reloads certificates that are renewed while the process is running, for example by cert-manager or Vault.
 
 use std::collections::BTreeMap;
-use std::fmt;
 #[cfg(unix)]
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -12,7 +11,9 @@ use kvdb_core::{Error, Result};
 use parking_lot::Mutex;
 
 /// A value that is loaded from files, and reloaded when any of them changes.
-pub struct Renewed<T> {
+#[derive(derive_more::Debug)]
+#[debug("Renewed({files:?})")]
+pub(crate) struct Renewed<T> {
     files: Vec<PathBuf>,
     read: Box<dyn Fn() -> Result<Arc<T>> + Send + Sync>,
     /// When the files were last modified, and what they contained.
@@ -21,7 +22,7 @@ pub struct Renewed<T> {
 
 impl<T> Renewed<T> {
     /// Reads the files.
-    pub fn new(files: &[&Path], read: impl Fn() -> Result<Arc<T>> + Send + Sync + 'static) -> Result<Self> {
+    pub(crate) fn new(files: &[&Path], read: impl Fn() -> Result<Arc<T>> + Send + Sync + 'static) -> Result<Self> {
         let files: Vec<PathBuf> = files.iter().map(|file| file.to_path_buf()).collect();
         // The times are taken before the files are read, so that a change in between is noticed later.
         let modified = modified(&files);
@@ -30,7 +31,7 @@ impl<T> Renewed<T> {
     }
 
     /// Returns the content of the files. If they are being replaced or cannot be read, returns their last content.
-    pub fn current(&self) -> Arc<T> {
+    pub(crate) fn current(&self) -> Arc<T> {
         let modified = modified(&self.files);
         let mut current = self.current.lock();
         if current.0 != modified {
@@ -72,12 +73,6 @@ fn modified(files: &[PathBuf]) -> Vec<Option<Stamp>> {
         status_changed: [file.ctime(), file.ctime_nsec()],
     };
     files.iter().map(|file| file.metadata().ok().map(stamp)).collect()
-}
-
-impl<T> fmt::Debug for Renewed<T> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Renewed").field(&self.files).finish()
-    }
 }
 
 #[cfg(test)]

@@ -56,13 +56,15 @@ struct Pin {
     authority: Authorities,
 }
 
-/// What a server has presented.
+/// What a server has presented, and how to check it.
 #[derive(Clone, Copy)]
-struct Presented<'a> {
+struct Handshake<'a> {
     end_entity: &'a CertificateDer<'a>,
     intermediates: &'a [CertificateDer<'a>],
     name: &'a ServerName<'a>,
     now: UnixTime,
+    check: Check,
+    algorithms: &'a WebPkiSupportedAlgorithms,
 }
 
 impl TrustFile {
@@ -81,23 +83,18 @@ impl TrustFile {
     }
 
     /// Verifies the server's certificate, and returns the entries that vouch for it.
-    fn verify(
-        &self,
-        server: Presented<'_>,
-        check: Check,
-        algorithms: &WebPkiSupportedAlgorithms,
-    ) -> Result<&Authorities, rustls::Error> {
+    fn verify(&self, handshake: Handshake<'_>) -> Result<&Authorities, rustls::Error> {
         let mut verdict = match &self.issuers {
-            Some(issuers) => issuers.verify(server, check, algorithms).map(|_| issuers),
+            Some(issuers) => issuers.verify(handshake).map(|_| issuers),
             None => Err(CertificateError::UnknownIssuer.into()),
         };
-        let key = Certificate::parse(server.end_entity).map(|certificate| certificate.public_key);
+        let key = Certificate::parse(handshake.end_entity).map(|certificate| certificate.public_key);
         for pin in self.pins.iter().filter(|pin| Some(&pin.certificate.public_key) == key.as_ref()) {
             verdict = verdict.or_else(|_| {
-                if check != Check::AnyName {
-                    check_name(&pin.certificate, &pin.der, server.name)?;
+                if handshake.check != Check::AnyName {
+                    check_name(&pin.certificate, &pin.der, handshake.name)?;
                 }
-                pin.authority.verify(server, check, algorithms).map(|_| &pin.authority)
+                pin.authority.verify(handshake).map(|_| &pin.authority)
             });
         }
         verdict
@@ -132,13 +129,8 @@ impl Authorities {
         Ok(Self { expiry_warning: Once::new(), verifier, certificates: parsed })
     }
 
-    fn verify(
-        &self,
-        server: Presented<'_>,
-        check: Check,
-        algorithms: &WebPkiSupportedAlgorithms,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        let Presented { end_entity, intermediates, name, now } = server;
+    fn verify(&self, handshake: Handshake<'_>) -> Result<ServerCertVerified, rustls::Error> {
+        let Handshake { end_entity, intermediates, name, now, check, algorithms } = handshake;
         let any_name = check == Check::AnyName;
         let refusal = match self.verifier.verify_server_cert(end_entity, intermediates, name, &[], now) {
             // rustls checks the name last, so all other checks have passed.
@@ -173,11 +165,11 @@ impl Authorities {
     }
 
     /// Warns if the server's chain is trusted only because of an expired entry. Other entries of a bundle do not matter.
-    fn warn_if_expired(&self, server: Presented<'_>) {
+    fn warn_if_expired(&self, handshake: Handshake<'_>) {
         let is_expired =
-            |certificate: &Certificate| check_use(certificate, server.now) == Err(CertificateError::Expired);
-        let mut unused: Vec<_> = server.intermediates.iter().filter_map(|der| Certificate::parse(der)).collect();
-        let mut links = Vec::from_iter(Certificate::parse(server.end_entity));
+            |certificate: &Certificate| check_use(certificate, handshake.now) == Err(CertificateError::Expired);
+        let mut unused: Vec<_> = handshake.intermediates.iter().filter_map(|der| Certificate::parse(der)).collect();
+        let mut links = Vec::from_iter(Certificate::parse(handshake.end_entity));
         let mut expired = None;
         while let Some(link) = links.pop() {
             for known in self.certificates.iter().filter(|known| known.subject == link.issuer) {
@@ -240,9 +232,9 @@ impl ServerCertVerifier for Verifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
         let Some((authorities, check)) = &self.trusted else { return Ok(ServerCertVerified::assertion()) };
-        let server = Presented { end_entity, intermediates, name, now };
-        match authorities.current().verify(server, *check, &self.algorithms) {
-            Ok(vouching) => vouching.warn_if_expired(server),
+        let handshake = Handshake { end_entity, intermediates, name, now, check: *check, algorithms: &self.algorithms };
+        match authorities.current().verify(handshake) {
+            Ok(vouching) => vouching.warn_if_expired(handshake),
             // A regenerated CA has the same name but a different key, so report it as an unknown issuer.
             Err(rustls::Error::InvalidCertificate(
                 CertificateError::BadSignature
