@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::error::Error as StdError;
+use std::fmt;
 
 use kvdb_core::{Error, ErrorKind, Retry, Revision};
 
@@ -62,6 +63,15 @@ impl Failure {
         Error::new(self.kind, self.message).with_retry(self.effect.retry(call))
     }
 }
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.message)
+    }
+}
+
+/// A transport can return a failure through the store's client library. Only the caller knows whether the call was a write.
+impl StdError for Failure {}
 
 /// Returns the message of the innermost source of `error`, such as `Connection refused (os error 111)`.
 ///

@@ -1,7 +1,6 @@
-//! Opens HTTP/2 connections to a member, and defines the connection errors.
+//! Opens HTTP/2 connections to a member.
 
 use std::error::Error;
-use std::fmt;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -16,7 +15,7 @@ use http::header::{CONTENT_TYPE, TE};
 use http_body_util::Full;
 use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use kvdb_net::{ConnectError, Connector, Endpoint, root_cause, within};
+use kvdb_net::{ConnectError, Connector, Endpoint, within};
 use tokio::net::TcpStream;
 use tonic::body::Body;
 
@@ -151,74 +150,6 @@ fn io_error(error: hyper::Error) -> io::Error {
     let kind = causes.find_map(|cause| cause.downcast_ref::<io::Error>()).map_or(io::ErrorKind::Other, io::Error::kind);
     io::Error::new(kind, error)
 }
-
-/// Returns whether the member definitely did not process a call: it either refused the stream, or sent a graceful
-/// GOAWAY that excludes the stream (RFC 9113, 6.8 and 8.7).
-pub(crate) fn is_unprocessed(error: &hyper::Error) -> bool {
-    let cause = error.source().and_then(|source| source.downcast_ref::<h2::Error>()).filter(|cause| cause.is_remote());
-    cause.is_some_and(|cause| match cause.reason() {
-        Some(h2::Reason::NO_ERROR) => cause.is_go_away(),
-        reason => reason == Some(h2::Reason::REFUSED_STREAM),
-    })
-}
-
-/// No member could be reached, so the call was not sent.
-#[derive(Debug, Default)]
-pub(crate) struct Unreached {
-    attempts: Vec<(String, Arc<ConnectError>)>,
-}
-
-impl Unreached {
-    pub(crate) fn add(&mut self, endpoint: &Endpoint, error: Arc<ConnectError>) {
-        self.attempts.push((endpoint.to_string(), error));
-    }
-
-    /// Creates the error for a call whose connection ended before the call was sent.
-    pub(crate) fn unsent(endpoint: &Endpoint, error: hyper::Error) -> Self {
-        Self { attempts: vec![(endpoint.to_string(), Arc::new(io::Error::other(error).into()))] }
-    }
-
-    pub(crate) fn errors(&self) -> impl Iterator<Item = &ConnectError> {
-        self.attempts.iter().map(|(_, error)| &**error)
-    }
-}
-
-impl fmt::Display for Unreached {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let attempts = Vec::from_iter(self.attempts.iter().map(|(endpoint, error)| format!("{endpoint}: {error}")));
-        if attempts.is_empty() {
-            return f.write_str("there is no endpoint");
-        }
-        f.write_str(&attempts.join("; "))?;
-        if self.errors().any(|error| matches!(error, ConnectError::Timeout(_))) {
-            f.write_str("; if connecting is only slow, raise `dial_timeout`")?;
-        }
-        Ok(())
-    }
-}
-
-impl Error for Unreached {}
-
-/// The connection broke after the call was sent, so it is unknown whether the member processed it.
-#[derive(Debug)]
-pub(crate) struct Lost {
-    endpoint: String,
-    source: hyper::Error,
-}
-
-impl Lost {
-    pub(crate) fn new(endpoint: &Endpoint, source: hyper::Error) -> Self {
-        Self { endpoint: endpoint.to_string(), source }
-    }
-}
-
-impl fmt::Display for Lost {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: the call was sent, but no reply came: {}", self.endpoint, root_cause(&self.source))
-    }
-}
-
-impl Error for Lost {}
 
 #[cfg(test)]
 mod tests {

@@ -8,18 +8,15 @@
 
 pub(crate) mod foreign;
 pub(crate) mod messages;
-
-use std::error::Error as _;
+pub(crate) mod transport;
 
 use kvdb_core::{Error, ErrorKind};
-use kvdb_net::{Call, ConnectError, Disagreement, Effect, Failure, root_cause, tls_problem};
+use kvdb_net::{Call, Effect, Failure};
 use tonic::{Code, Status};
-
-use crate::connection::http2::{Lost, Unreached};
 
 pub(crate) fn error(call: Call, source: etcd_client::Error) -> Error {
     use etcd_client::Error as Client;
-    let (kind, fate, message) = match source {
+    let (kind, effect, message) = match source {
         Client::GRpcStatus(status) => return status_error(call, status),
         Client::TransportError(_) | Client::IoError(_) => {
             (ErrorKind::Unavailable, Effect::Unknown, "the connection to etcd broke")
@@ -37,13 +34,13 @@ pub(crate) fn error(call: Call, source: etcd_client::Error) -> Error {
         | Client::EndpointsNotManaged
         | Client::Internal(_) => (ErrorKind::Internal, Effect::Unknown, "etcd's client failed"),
     };
-    Failure::new(kind, fate, message).error(call).with_source(source)
+    Failure::new(kind, effect, message).error(call).with_source(source)
 }
 
 /// Converts a gRPC status, or a watch's cancel reason, to an error. The status is attached as the source unless the
 /// error message already quotes it.
 pub(crate) fn status_error(call: Call, status: Status) -> Error {
-    if let Some(failure) = transport(&status) {
+    if let Some(failure) = transport::failure(&status) {
         return failure.error(call);
     }
     let text = status.message().escape_debug().to_string();
@@ -77,38 +74,6 @@ fn by_code(code: Code, text: &str) -> Failure {
         ),
         Code::Ok | Code::Unknown | Code::Internal => {
             Failure::new(ErrorKind::Internal, Unknown, format!("etcd failed: {text}"))
-        }
-    }
-}
-
-/// Classifies a status that was caused by a transport failure rather than sent by a server.
-fn transport(status: &Status) -> Option<Failure> {
-    let source = status.source()?;
-    if let Some(unreached) = source.downcast_ref::<Unreached>() {
-        return Some(no_endpoint(unreached));
-    }
-    if let Some(disagreement) = source.downcast_ref::<Disagreement>() {
-        return Some(Failure::new(ErrorKind::InvalidConfig, Effect::Refused, disagreement.to_string()));
-    }
-    let unavailable = |message| Some(Failure::new(ErrorKind::Unavailable, Effect::Unknown, message));
-    if let Some(lost) = source.downcast_ref::<Lost>() {
-        return unavailable(lost.to_string());
-    }
-    source
-        .downcast_ref::<hyper::Error>()
-        .and_then(|broken| unavailable(format!("the stream broke: {}", root_cause(broken))))
-}
-
-/// Classifies a call that reached no endpoint. If TLS failed on every endpoint, the first TLS error decides the kind,
-/// and the call is not retried.
-fn no_endpoint(unreached: &Unreached) -> Failure {
-    let problems: Option<Vec<_>> = unreached.errors().map(|error| tls_problem(error)).collect();
-    match problems.and_then(|problems| problems.into_iter().next()) {
-        Some((kind, advice)) => Failure::new(kind, Effect::Refused, format!("{unreached} ({advice})")),
-        None => {
-            let silent = unreached.errors().all(ConnectError::is_timeout);
-            let kind = if silent { ErrorKind::Timeout } else { ErrorKind::Unavailable };
-            Failure::new(kind, Effect::NotDone, format!("no endpoint can be reached: {unreached}"))
         }
     }
 }

@@ -1,3 +1,5 @@
+use std::error::Error as _;
+
 use kvdb_core::{Retry, Revision};
 
 use super::*;

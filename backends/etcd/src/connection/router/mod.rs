@@ -17,7 +17,7 @@ use etcd_client::Channel;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt};
 use http::{HeaderValue, Request, Response};
-use kvdb_net::{ConnectError, Disagreement, Endpoint, OneStore, Pool, Question, Server, ServerHealth};
+use kvdb_net::{ConnectError, Disagreement, Endpoint, Failure, OneStore, Pool, Question, Server, ServerHealth};
 use tokio::time::{Instant, sleep};
 use tonic::body::Body;
 use tonic::{Code, Status};
@@ -27,7 +27,8 @@ pub(crate) use self::connection::Connection;
 use self::identity::{ClusterId, cluster_of};
 pub(crate) use self::member::Member;
 use crate::connection::failover::{Failover, Search};
-use crate::connection::http2::{ConnectionOptions, Lost, Unreached, is_unprocessed};
+use crate::connection::http2::ConnectionOptions;
+use crate::error::transport::{FailedDial, lost, unreached, unsent};
 use crate::error::{foreign, messages};
 
 /// The path of the call that opens a watch.
@@ -196,14 +197,8 @@ impl Router {
             };
             request = match error.take_message() {
                 Some(request) if resends < RESENDS => request,
-                Some(_) => return Err(Unreached::unsent(&member.endpoint, error.into_error()).into()),
-                None => {
-                    let error = error.into_error();
-                    return Err(match is_unprocessed(&error) {
-                        true => Unreached::unsent(&member.endpoint, error).into(),
-                        false => Lost::new(&member.endpoint, error).into(),
-                    });
-                }
+                Some(_) => return Err(unsent(&member.endpoint, error.into_error()).into()),
+                None => return Err(lost(&member.endpoint, error.into_error()).into()),
             };
             resends += 1;
         }
@@ -235,14 +230,14 @@ impl Router {
     }
 
     /// Returns the first member that can be reached.
-    async fn reach(&self) -> Result<(Arc<Member>, Arc<Connection>), Unreached> {
+    async fn reach(&self) -> Result<(Arc<Member>, Arc<Connection>), Failure> {
         let pool = self.members.load_full();
         let began = Instant::now();
         let dial_timeout = self.options.connector.timeout;
         let is_overdue = |member: &Arc<Member>| member.lookups.unanswered(1, dial_timeout).is_some();
         let (mut ejected, healthy): (Vec<_>, Vec<_>) =
             pool.candidates().into_iter().partition(|candidate| candidate.ejected);
-        let mut failed = Unreached::default();
+        let mut failed = Vec::new();
         for candidate in healthy {
             let member = candidate.server;
             let head_start = if pool.servers().iter().any(is_overdue) { LOOKUP_HEAD_START } else { dial_timeout };
@@ -262,11 +257,11 @@ impl Router {
                     candidate.choose();
                     return Ok((Arc::clone(candidate.server), connection));
                 }
-                Err(error) => failed.add(&candidate.server.endpoint, error),
+                Err(error) => failed.push(FailedDial { endpoint: &candidate.server.endpoint, error }),
             }
             // The call has no time left for another slow lookup.
             if member.lookups.late(1).is_some() && !is_overdue(member) {
-                return Err(failed);
+                return Err(unreached(&failed));
             }
         }
         // No member is healthy: take one that is connected, or else the first that accepts a connection.
@@ -286,10 +281,10 @@ impl Router {
                     candidate.choose();
                     return Ok((Arc::clone(candidate.server), connection));
                 }
-                Err(error) => failed.add(&candidate.server.endpoint, error),
+                Err(error) => failed.push(FailedDial { endpoint: &candidate.server.endpoint, error }),
             }
         }
-        Err(failed)
+        Err(unreached(&failed))
     }
 
     /// Checks a reply's gRPC status, and fails over if the member cannot serve calls. Only error replies have a status
