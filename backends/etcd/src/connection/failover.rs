@@ -1,7 +1,7 @@
 //! Fails over from an unhealthy member to a healthy one, even if both are behind the same endpoint.
 //!
 //! A host name can have several addresses, and a load balancer can send each connection to a different member. When a call is
-//! rejected or *late* (see [`Patience`]), its connection becomes suspect (`doubted`) and a *search* starts. The search sends
+//! rejected or *late* (see [`Patience`]), its connection becomes suspect and a *search* starts. The search sends
 //! the same probe read on the suspect connection and on others (the *trials*). The first connection to serve the read gets
 //! all later calls. A search never closes a connection or cancels a call, so nothing is lost if the member was only slow.
 
@@ -22,8 +22,8 @@ use tokio::time::{sleep, timeout};
 use tonic::body::Body;
 use tonic::{Code, Status};
 
-use crate::connection::http2::{ConnectionOptions, own_call};
-use crate::connection::router::{Connection, Member, RANGE, require_leader};
+use crate::connection::http2::own_call;
+use crate::connection::router::{Connection, Member, RANGE, Route, require_leader};
 use crate::error::{foreign, messages};
 
 /// How long the suspect connection has to answer the probe before the trials start.
@@ -83,7 +83,7 @@ pub(crate) struct Failover {
 
 #[derive(Debug, Default)]
 struct Running {
-    doubted: Weak<Connection>,
+    suspect: Weak<Connection>,
     task: JoinSet<()>,
 }
 
@@ -92,9 +92,9 @@ impl Failover {
     pub(crate) fn start(&self, search: Search) {
         let mut running = self.running.lock();
         running.task.try_join_next();
-        let doubted = Arc::downgrade(&search.doubted);
-        if running.task.is_empty() || (!running.doubted.ptr_eq(&doubted) && search.is_current()) {
-            *running = Running { doubted, task: JoinSet::new() };
+        let suspect = Arc::downgrade(&search.suspect.connection);
+        if running.task.is_empty() || (!running.suspect.ptr_eq(&suspect) && search.is_current()) {
+            *running = Running { suspect, task: JoinSet::new() };
             running.task.spawn(search.run(Arc::clone(&self.found)));
         }
     }
@@ -129,17 +129,15 @@ impl Failover {
     }
 }
 
-/// A search for a healthy connection to replace `doubted`.
+/// A search for a healthy connection to replace a suspect one.
 pub(crate) struct Search {
     pub(crate) members: Arc<ArcSwap<Pool<Member>>>,
-    pub(crate) options: Arc<ConnectionOptions>,
-    pub(crate) member: Arc<Member>,
-    pub(crate) doubted: Arc<Connection>,
+    pub(crate) suspect: Route,
 }
 
 impl Search {
     async fn run(self, found: Arc<Notify>) {
-        let mut first = pin!(serves(&self.member, &self.doubted));
+        let mut first = pin!(serves(&self.suspect.member, &self.suspect.connection));
         let early = timeout(HEAD_START, &mut first).await;
         if early == Ok(true) {
             return;
@@ -148,23 +146,18 @@ impl Search {
             let mut has_served = early.is_err() && first.await;
             while !has_served {
                 sleep(ASK_AGAIN).await;
-                has_served = serves(&self.member, &self.doubted).await;
+                has_served = serves(&self.suspect.member, &self.suspect.connection).await;
             }
         };
-        avoid(self.doubted.address);
+        avoid(self.suspect.connection.address);
         let trials: FuturesUnordered<_> =
             TRIALS.into_iter().enumerate().map(|(number, delay)| self.trial(number, delay)).collect();
         let mut successes = trials.filter_map(future::ready);
         let time_limit = async {
             sleep(SEARCH).await;
             // If no endpoint has been resolved yet, a new search would only restart the lookups.
-            while self
-                .members
-                .load()
-                .servers()
-                .iter()
-                .all(|member| member.lookups.unanswered(1, Duration::ZERO).is_some())
-            {
+            let is_unresolved = |member: &Arc<Member>| member.lookups.unanswered(1, Duration::ZERO).is_some();
+            while self.members.load().servers().iter().all(is_unresolved) {
                 sleep(SEARCH).await;
             }
         };
@@ -172,7 +165,7 @@ impl Search {
             biased;
             () = recovers => {}
             success = successes.next() => if success.is_some() {
-                tracing::debug!(address = %self.doubted.address, "a member of etcd does not serve; calls go elsewhere");
+                tracing::debug!(address = %self.suspect.connection.address, "a member of etcd does not serve; calls go elsewhere");
                 found.notify_waiters();
             },
             () = time_limit => {}
@@ -185,11 +178,11 @@ impl Search {
         sleep(Duration::from_millis(delay)).await;
         let pool = self.members.load_full();
         // Avoid `Pool::candidates` here, because it would eject a suspect member.
-        let doubted = pool.servers().iter().position(|member| Arc::ptr_eq(member, &self.member)).unwrap_or_default();
-        let member = pool.servers().iter().cycle().nth(doubted + 1 + number)?;
-        let connection = match member.connection().filter(|open| !Arc::ptr_eq(open, &self.doubted)) {
+        let index = pool.servers().iter().position(|member| Arc::ptr_eq(member, &self.suspect.member));
+        let member = pool.servers().iter().cycle().nth(index.unwrap_or_default() + 1 + number)?;
+        let connection = match member.connection().filter(|open| !Arc::ptr_eq(open, &self.suspect.connection)) {
             Some(open) => open,
-            None => member.open(&self.options).await.ok()?,
+            None => member.open().await.ok()?,
         };
         if !serves(member, &connection).await {
             avoid(connection.address);
@@ -205,7 +198,7 @@ impl Search {
     /// Returns whether new calls still go to the suspect connection.
     pub(crate) fn is_current(&self) -> bool {
         let current = self.members.load().current().and_then(|member| member.connection());
-        current.is_some_and(|current| Arc::ptr_eq(&current, &self.doubted))
+        current.is_some_and(|current| Arc::ptr_eq(&current, &self.suspect.connection))
     }
 }
 

@@ -33,6 +33,14 @@ pub(crate) struct ConnectionOptions {
     pub(crate) keep_alive_timeout: Duration,
 }
 
+/// What a connection's task shares with its owner.
+#[derive(Default)]
+pub(crate) struct Activity {
+    pub(crate) calls: Calls,
+    /// Set by each read after the server's preface.
+    pub(crate) received: Arc<AtomicBool>,
+}
+
 pub(crate) struct Opened {
     pub(crate) sender: SendRequest<Body>,
     /// Drives the connection until it ends.
@@ -42,7 +50,7 @@ pub(crate) struct Opened {
 
 /// Connects and waits for the server's first frame. Only that frame shows that the connection is usable: a suspended
 /// process accepts connections but never replies, and a server that requires a client certificate rejects the
-/// connection only at this point. Each later read sets `received`.
+/// connection only at this point.
 ///
 /// # Cancel safety
 /// This function is cancel safe.
@@ -50,35 +58,22 @@ pub(crate) async fn connect(
     addresses: Vec<SocketAddr>,
     endpoint: &Endpoint,
     options: &ConnectionOptions,
-    calls: Calls,
-    received: Arc<AtomicBool>,
+    activity: &Activity,
 ) -> Result<Opened, ConnectError> {
-    let greet = |tcp| greet(tcp, endpoint, options, calls.clone(), Arc::clone(&received));
+    let greet = |tcp| greet(tcp, endpoint, options, activity);
     within(options.connector.timeout, options.connector.reach_at(addresses, greet)).await
-}
-
-/// Like [`connect`], but for one specific address of the endpoint.
-pub(crate) async fn connect_to(
-    address: SocketAddr,
-    endpoint: &Endpoint,
-    options: &ConnectionOptions,
-) -> Result<Opened, ConnectError> {
-    let connecting =
-        async { greet(TcpStream::connect(address).await?, endpoint, options, Calls::new(), Arc::default()).await };
-    within(options.connector.timeout, connecting).await
 }
 
 async fn greet(
     tcp: TcpStream,
     endpoint: &Endpoint,
     options: &ConnectionOptions,
-    calls: Calls,
-    received: Arc<AtomicBool>,
+    activity: &Activity,
 ) -> Result<Opened, ConnectError> {
     // This fails if the server has reset the connection. Defer the error, because the handshake reports a more useful one.
     let address = tcp.peer_addr();
     let io = options.connector.secure(endpoint, tcp).await?;
-    match start_http2(io, options, calls, received).await {
+    match start_http2(io, options, activity).await {
         // A server that wants TLS does not understand plain HTTP/2.
         Err(error) if !endpoint.tls && error.is_closed() => Err(ConnectError::Closed(
             "the server closed the connection immediately: if it wants TLS, write https:// in front of the endpoint",
@@ -100,10 +95,9 @@ const MOST_WINDOW: u32 = (1 << 31) - 1;
 async fn start_http2(
     io: kvdb_net::Connection,
     options: &ConnectionOptions,
-    calls: Calls,
-    received: Arc<AtomicBool>,
+    activity: &Activity,
 ) -> Result<(SendRequest<Body>, BoxFuture<'static, ()>), ConnectError> {
-    let (io, mut preface) = PrefaceReader::new(io, received);
+    let (io, mut preface) = PrefaceReader::new(io, Arc::clone(&activity.received));
     let executor = ConnectionExecutor::default();
     let (sender, connection) = Builder::new(executor.clone())
         .timer(TokioTimer::new())
@@ -122,7 +116,7 @@ async fn start_http2(
             tracing::debug!(%error, "a connection to etcd ended");
         }
     };
-    let mut driver = executor.drive(connection, calls).boxed();
+    let mut driver = executor.drive(connection, activity.calls.clone()).boxed();
     let (preface, is_open) = tokio::select! {
         biased;
         preface = &mut preface => (preface.ok(), true),
@@ -188,13 +182,8 @@ mod tests {
     async fn the_last_bytes_of_a_server_explain_the_error_also_if_a_write_fails_first() {
         let ((reader, mut server), writer) = (tokio::io::duplex(64), mpsc::unbounded_channel().0);
         tokio::spawn(async move { server.write_all(b"HTTP/1.1 400 Bad Request").await });
-        let started = start_http2(
-            Box::new(tokio::io::join(reader, Writes(writer))),
-            &options(),
-            Calls::default(),
-            Arc::default(),
-        )
-        .await;
+        let io = Box::new(tokio::io::join(reader, Writes(writer)));
+        let started = start_http2(io, &options(), &Activity::default()).await;
         let error = started.err().unwrap().to_string();
         assert!(error.contains("HTTP/1 only"), "{error}");
     }
@@ -204,14 +193,8 @@ mod tests {
         let ((reader, mut server), (writer, mut writes)) = (tokio::io::duplex(64), mpsc::unbounded_channel());
         let empty_settings = [0, 0, 0, 4, 0, 0, 0, 0, 0];
         server.write_all(&empty_settings).await.unwrap();
-        let (mut sender, driver) = start_http2(
-            Box::new(tokio::io::join(reader, Writes(writer))),
-            &options(),
-            Calls::default(),
-            Arc::default(),
-        )
-        .await
-        .unwrap();
+        let io = Box::new(tokio::io::join(reader, Writes(writer)));
+        let (mut sender, driver) = start_http2(io, &options(), &Activity::default()).await.unwrap();
         tokio::spawn(driver);
         while writes.try_recv().is_ok() {}
         let mut open = Vec::new();

@@ -29,7 +29,7 @@ pub(crate) struct Connection {
     /// Counts open watches. Each holds a clone.
     pub(super) watches: Arc<()>,
     /// Counts pending calls. Each holds a clone until its reply starts to arrive.
-    pub(super) calls: Arc<()>,
+    pub(crate) calls: Arc<()>,
     /// Has [`IN_FLIGHT`] permits.
     pub(super) budget: Semaphore,
 }

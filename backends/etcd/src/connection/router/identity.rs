@@ -16,7 +16,7 @@ use tonic::codec::Codec as _;
 use tonic_prost::ProstCodec;
 
 use super::{Member, WATCH, require_leader};
-use crate::connection::http2::{ConnectionOptions, own_call};
+use crate::connection::http2::own_call;
 
 /// A gRPC message with a `WatchRequest` that creates a watch of the key `_kvdb/id`.
 const WATCH_ONE_KEY: &[u8] = b"\0\0\0\0\x0c\x0a\x0a\x0a\x08_kvdb/id";
@@ -39,10 +39,10 @@ impl Identity for ClusterId {
 /// Returns the member's cluster, unless it has no leader, like a member that a restore has left behind.
 ///
 /// The request creates a watch. That needs no login, because etcd reports even a denied watch in a reply with a header.
-pub(super) async fn cluster_of(member: Arc<Member>, options: Arc<ConnectionOptions>) -> Option<ClusterId> {
+pub(super) async fn cluster_of(member: Arc<Member>) -> Option<ClusterId> {
     let connection = match member.connection() {
         Some(connection) => connection,
-        None => member.open(&options).await.ok()?,
+        None => member.open().await.ok()?,
     };
     let mut request = own_call(WATCH, &[])?;
     // `etcd grpc-proxy` stops replying once the client has ended its side of the stream.

@@ -1,7 +1,6 @@
 //! One member of the cluster: opens its connection, sends calls on it, and detects when it is dead.
 
 use std::pin::pin;
-use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -21,9 +20,8 @@ use tonic::body::Body;
 use super::connection::{Connection, IN_FLIGHT};
 use super::{KEEP_ALIVE, WATCH};
 use crate::connection::failover::Patience;
-use crate::connection::http2::{ConnectionOptions, Opened, connect, connect_to};
+use crate::connection::http2::{Activity, ConnectionOptions, Opened, connect};
 use crate::connection::{reply, silence};
-use crate::error::foreign;
 
 /// An attempt to connect, which many callers can wait for.
 type Attempt = Shared<BoxFuture<'static, Result<Arc<Connection>, Arc<ConnectError>>>>;
@@ -31,7 +29,8 @@ type Attempt = Shared<BoxFuture<'static, Result<Arc<Connection>, Arc<ConnectErro
 /// One endpoint with its connection.
 #[derive(Debug)]
 pub(crate) struct Member {
-    pub(super) endpoint: Endpoint,
+    pub(crate) endpoint: Endpoint,
+    pub(crate) options: Arc<ConnectionOptions>,
     scheme: Option<Scheme>,
     authority: Option<Authority>,
     connection: ArcSwapOption<Connection>,
@@ -54,10 +53,11 @@ impl Server for Member {
 }
 
 impl Member {
-    pub(super) fn new(endpoint: Endpoint, options: &ConnectionOptions) -> Arc<Self> {
+    pub(super) fn new(endpoint: Endpoint, options: &Arc<ConnectionOptions>) -> Arc<Self> {
         let uri = endpoint.to_string().parse::<Uri>().unwrap_or_default().into_parts();
         Arc::new(Self {
             endpoint,
+            options: Arc::clone(options),
             scheme: uri.scheme,
             authority: uri.authority,
             connection: ArcSwapOption::empty(),
@@ -79,7 +79,6 @@ impl Member {
     /// The attempt continues for other callers until its time limit.
     pub(super) async fn connect(
         self: &Arc<Self>,
-        options: &Arc<ConnectionOptions>,
         full: Option<&Arc<Connection>>,
         patience: Duration,
     ) -> Result<Arc<Connection>, Arc<ConnectError>> {
@@ -91,7 +90,7 @@ impl Member {
             }
             match &*slot {
                 Some(begun) if begun.peek().is_none() => begun.clone(),
-                _ => slot.insert(self.attempt(options)).clone(),
+                _ => slot.insert(self.attempt()).clone(),
             }
         };
         let unanswered = sleep(patience).then(|()| self.lookups.until_silent());
@@ -102,10 +101,10 @@ impl Member {
         }
     }
 
-    fn attempt(self: &Arc<Self>, options: &Arc<ConnectionOptions>) -> Attempt {
-        let (member, options) = (Arc::clone(self), Arc::clone(options));
+    fn attempt(self: &Arc<Self>) -> Attempt {
+        let member = Arc::clone(self);
         let attempt = tokio::spawn(async move {
-            match member.open(&options).await {
+            match member.open().await {
                 Ok(connection) => {
                     member.connection.store(Some(Arc::clone(&connection)));
                     Ok(connection)
@@ -122,21 +121,18 @@ impl Member {
     }
 
     /// Opens a connection without routing calls to it. Dropping the connection closes it.
-    pub(crate) async fn open(
-        self: &Arc<Self>,
-        options: &Arc<ConnectionOptions>,
-    ) -> Result<Arc<Connection>, ConnectError> {
+    pub(crate) async fn open(self: &Arc<Self>) -> Result<Arc<Connection>, ConnectError> {
         let addresses = self.lookups.resolve(&self.endpoint).await?;
         let calls = Arc::default();
-        let received = Arc::default();
-        let Opened { sender, driver, address } =
-            connect(addresses, &self.endpoint, options, Arc::downgrade(&calls), Arc::clone(&received)).await?;
+        let activity = Activity { calls: Arc::downgrade(&calls), received: Arc::default() };
+        let Opened { sender, driver, address } = connect(addresses, &self.endpoint, &self.options, &activity).await?;
         let patience = Patience::default();
         let budget = Semaphore::new(IN_FLIGHT);
         let number = rand::random();
         let connection =
             Arc::new(Connection { number, sender, address, patience, watches: Arc::default(), calls, budget });
-        let dead = until_dead(Arc::downgrade(self), Arc::downgrade(&connection), received, Arc::clone(options));
+        let limit = self.options.keep_alive_timeout;
+        let dead = silence::until_dead(Arc::downgrade(self), Arc::downgrade(&connection), activity, limit);
         tokio::spawn(drive(driver, dead, Arc::downgrade(self)));
         Ok(connection)
     }
@@ -204,32 +200,6 @@ impl Member {
     }
 }
 
-/// Resolves once the connection is silently dropping packets while its member still replies on new connections.
-async fn until_dead(
-    member: Weak<Member>,
-    connection: Weak<Connection>,
-    received: Arc<AtomicBool>,
-    options: Arc<ConnectionOptions>,
-) {
-    let has_calls = || connection.upgrade().is_some_and(|connection| Arc::strong_count(&connection.calls) > 1);
-    let check = || async {
-        let sender = connection.upgrade()?.sender.clone();
-        member.upgrade()?.ask(sender, silence::health_check()?).await
-    };
-    let check_anew = || async {
-        let member = member.upgrade()?;
-        let address = connection.upgrade()?.address;
-        let Opened { sender, driver, .. } = connect_to(address, &member.endpoint, &options).await.ok()?;
-        tokio::select! {
-            response = member.ask(sender, silence::health_check()?) => response,
-            () = driver => None,
-        }
-    };
-    let connects = || async { check_anew().await.is_some_and(|response| foreign::describe(&response, None).is_none()) };
-    silence::until_dead(&received, options.keep_alive_timeout, has_calls, check, connects).await;
-    tracing::debug!("a connection to etcd does not reply, but a new one does; it is closed");
-}
-
 /// Drives a connection until it ends or `dead` resolves. If it was the member's active connection, temporarily ejects the member.
 async fn drive(driver: BoxFuture<'static, ()>, dead: impl Future<Output = ()>, member: Weak<Member>) {
     tokio::select! {
@@ -237,11 +207,10 @@ async fn drive(driver: BoxFuture<'static, ()>, dead: impl Future<Output = ()>, m
         () = driver => {}
         () = dead => {}
     }
-    if let Some(member) = member.upgrade() {
-        let closed = member.connection.load().as_ref().is_some_and(|connection| connection.sender.is_closed());
-        if closed {
-            member.connection.store(None);
-            member.health.failed();
-        }
+    if let Some(member) = member.upgrade()
+        && member.connection.load().as_ref().is_some_and(|connection| connection.sender.is_closed())
+    {
+        member.connection.store(None);
+        member.health.failed();
     }
 }

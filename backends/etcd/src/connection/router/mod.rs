@@ -17,7 +17,9 @@ use etcd_client::Channel;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt};
 use http::{HeaderValue, Request, Response};
-use kvdb_net::{ConnectError, Disagreement, Endpoint, Failure, OneStore, Pool, Question, Server, ServerHealth};
+use kvdb_net::{
+    Candidate, ConnectError, Disagreement, Endpoint, Failure, OneStore, Pool, Question, Server, ServerHealth,
+};
 use tokio::time::{Instant, sleep};
 use tonic::body::Body;
 use tonic::{Code, Status};
@@ -78,10 +80,19 @@ pub(crate) struct Router {
     lookup_patience: Duration,
 }
 
-/// Where a call is about to be sent.
-struct Chosen<'a> {
-    member: &'a Arc<Member>,
-    connection: &'a Connection,
+/// A member, and the connection on which a call is sent to it.
+#[derive(Clone)]
+pub(crate) struct Route {
+    pub(crate) member: Arc<Member>,
+    pub(crate) connection: Arc<Connection>,
+}
+
+impl Route {
+    /// Makes `candidate` the current member.
+    fn choose(candidate: &Candidate<'_, Member>, connection: Arc<Connection>) -> Self {
+        candidate.choose();
+        Self { member: Arc::clone(candidate.server), connection }
+    }
 }
 
 impl Router {
@@ -130,22 +141,21 @@ impl Router {
 
     /// Fails if the endpoints belong to different clusters. Call this before bypassing [`Self::route`], which checks its own calls.
     pub(crate) async fn check_endpoints(&self) -> Result<(), Disagreement> {
-        self.check_move(self.current().as_ref().map(|(member, connection)| Chosen { member, connection })).await
+        self.check_move(self.current().as_ref()).await
     }
 
-    async fn check_move(&self, chosen: Option<Chosen<'_>>) -> Result<(), Disagreement> {
+    async fn check_move(&self, chosen: Option<&Route>) -> Result<(), Disagreement> {
         if self.members.load().servers().len() < 2 {
             return Ok(());
         }
         let members = Arc::clone(&self.members);
-        let options = Arc::clone(&self.options);
         let number = chosen.as_ref().map_or(0, |chosen| chosen.connection.number);
-        let chosen = chosen.map(|chosen| Arc::clone(chosen.member));
+        let chosen = chosen.map(|chosen| Arc::clone(&chosen.member));
         let ask = move || {
             let question = |member: &Arc<Member>| Question {
                 endpoint: member.endpoint.to_string(),
                 is_chosen: chosen.as_ref().is_some_and(|chosen| Arc::ptr_eq(chosen, member)),
-                answer: cluster_of(Arc::clone(member), Arc::clone(&options)).boxed(),
+                answer: cluster_of(Arc::clone(member)).boxed(),
             };
             members.load().servers().iter().map(question).collect()
         };
@@ -168,29 +178,28 @@ impl Router {
         }
         let mut resends = 0;
         loop {
-            let (member, connection) = match self.current() {
-                Some(found) => found,
+            let route = match self.current() {
+                Some(route) => route,
                 // Boxed, because it is large and seldom needed, and the future of every call is allocated and moved.
                 None => Box::pin(self.reach()).await?,
             };
+            let Route { member, connection } = &route;
             // This connection is full, so open another one. Other calls keep using this one in the meantime. If
             // connecting fails, the watch uses this one too.
             if is_watch
                 && connection.is_full()
-                && Box::pin(member.connect(&self.options, Some(&connection), self.options.connector.timeout))
-                    .await
-                    .is_ok()
+                && Box::pin(member.connect(Some(connection), self.options.connector.timeout)).await.is_ok()
             {
                 continue;
             }
-            self.check_move(Some(Chosen { member: &member, connection: &connection })).await?;
+            self.check_move(Some(&route)).await?;
             let on_late = || {
-                self.failover.start(self.search(&member, &connection));
+                self.failover.start(self.search(&route));
                 Arc::clone(&self.failover.late)
             };
-            let mut error = match member.send(&connection, request, on_late).await {
+            let mut error = match member.send(connection, request, on_late).await {
                 Ok(response) => {
-                    self.read_status(&member, &connection, &response)?;
+                    self.read_status(&route, &response)?;
                     return Ok(response);
                 }
                 Err(error) => error,
@@ -205,32 +214,29 @@ impl Router {
     }
 
     /// Returns the current member if it is connected and works.
-    fn current(&self) -> Option<(Arc<Member>, Arc<Connection>)> {
+    fn current(&self) -> Option<Route> {
         let pool = self.members.load();
         let member = pool.current()?;
         if pool.servers().len() > 1 && member.is_ejected() {
             return None;
         }
-        let connection = member.connection()?;
+        let route = Route { connection: member.connection()?, member: Arc::clone(member) };
         // Start the search here, because calls with a short timeout are cancelled before they count as late.
-        if pool.servers().len() == 1 && connection.patience.is_least() && member.health.state() == ServerHealth::Suspect
+        if pool.servers().len() == 1
+            && route.connection.patience.is_least()
+            && member.health.state() == ServerHealth::Suspect
         {
-            self.failover.start(self.search(member, &connection));
+            self.failover.start(self.search(&route));
         }
-        Some((Arc::clone(member), connection))
+        Some(route)
     }
 
-    fn search(&self, member: &Arc<Member>, doubted: &Arc<Connection>) -> Search {
-        Search {
-            members: Arc::clone(&self.members),
-            options: Arc::clone(&self.options),
-            member: Arc::clone(member),
-            doubted: Arc::clone(doubted),
-        }
+    fn search(&self, suspect: &Route) -> Search {
+        Search { members: Arc::clone(&self.members), suspect: suspect.clone() }
     }
 
     /// Returns the first member that can be reached.
-    async fn reach(&self) -> Result<(Arc<Member>, Arc<Connection>), Failure> {
+    async fn reach(&self) -> Result<Route, Failure> {
         let pool = self.members.load_full();
         let began = Instant::now();
         let dial_timeout = self.options.connector.timeout;
@@ -243,7 +249,7 @@ impl Router {
             let head_start = if pool.servers().iter().any(is_overdue) { LOOKUP_HEAD_START } else { dial_timeout };
             let attempt = tokio::select! {
                 biased;
-                attempt = member.connect(&self.options, None, Duration::MAX) => Some(attempt),
+                attempt = member.connect(None, Duration::MAX) => Some(attempt),
                 _ = member.lookups.until_unanswered(1, head_start) => None,
                 () = sleep(dial_timeout.saturating_add(LOOKUP_ALLOWANCE)) => None,
             };
@@ -253,10 +259,7 @@ impl Router {
                 continue;
             };
             match attempt {
-                Ok(connection) => {
-                    candidate.choose();
-                    return Ok((Arc::clone(candidate.server), connection));
-                }
+                Ok(connection) => return Ok(Route::choose(&candidate, connection)),
                 Err(error) => failed.push(FailedDial { endpoint: &candidate.server.endpoint, error }),
             }
             // The call has no time left for another slow lookup.
@@ -267,20 +270,16 @@ impl Router {
         // No member is healthy: take one that is connected, or else the first that accepts a connection.
         let connected = ejected.iter().find_map(|candidate| Some((candidate, candidate.server.connection()?)));
         if let Some((candidate, connection)) = connected {
-            candidate.choose();
-            return Ok((Arc::clone(candidate.server), connection));
+            return Ok(Route::choose(candidate, connection));
         }
         let patience = self.lookup_patience.saturating_sub(began.elapsed());
         let mut attempts: FuturesUnordered<_> = ejected
             .iter()
-            .map(|candidate| async move { (candidate, candidate.server.connect(&self.options, None, patience).await) })
+            .map(|candidate| async move { (candidate, candidate.server.connect(None, patience).await) })
             .collect();
         while let Some((candidate, attempt)) = attempts.next().await {
             match attempt {
-                Ok(connection) => {
-                    candidate.choose();
-                    return Ok((Arc::clone(candidate.server), connection));
-                }
+                Ok(connection) => return Ok(Route::choose(candidate, connection)),
                 Err(error) => failed.push(FailedDial { endpoint: &candidate.server.endpoint, error }),
             }
         }
@@ -292,24 +291,19 @@ impl Router {
     ///
     /// # Errors
     /// Fails if the reply came from a gateway instead of etcd. The gateway may still have forwarded the call.
-    fn read_status(
-        &self,
-        member: &Arc<Member>,
-        connection: &Arc<Connection>,
-        response: &Response<Body>,
-    ) -> Result<(), tower::BoxError> {
+    fn read_status(&self, route: &Route, response: &Response<Body>) -> Result<(), tower::BoxError> {
         let status = Status::from_header_map(response.headers());
         if let Some(reply) = foreign::describe(response, status.as_ref()) {
-            self.leave(member, connection);
-            let message =
-                format!("{} replied with {reply}, which is not from etcd: check the gateway there", member.endpoint);
+            self.leave(route);
+            let endpoint = &route.member.endpoint;
+            let message = format!("{endpoint} replied with {reply}, which is not from etcd: check the gateway there");
             return Err(Status::unavailable(message).into());
         }
         // In etcd 3.6, a learner rejects calls with `FailedPrecondition` rather than `Unavailable`.
         if status.is_some_and(|status| {
             status.code() == Code::Unavailable || messages::text(status.message()) == messages::LEARNER
         }) {
-            self.leave(member, connection);
+            self.leave(route);
         }
         Ok(())
     }
@@ -317,7 +311,8 @@ impl Router {
     /// Ejects a member that rejected a call, and makes the next member current. Ejection alone is not enough, because
     /// it is brief and later calls would return to the same member. If there is no other endpoint, starts a search for
     /// another member behind this one.
-    fn leave(&self, member: &Arc<Member>, connection: &Arc<Connection>) {
+    fn leave(&self, route: &Route) {
+        let member = &route.member;
         member.health.failed();
         let pool = self.members.load();
         if pool.current().is_some_and(|current| Arc::ptr_eq(current, member))
@@ -325,7 +320,7 @@ impl Router {
         {
             next.choose();
         }
-        let search = self.search(member, connection);
+        let search = self.search(route);
         if search.is_current() {
             self.failover.start(search);
         }
