@@ -19,9 +19,9 @@ use kvdb_net::{ConnectError, Connector, Endpoint, within};
 use tokio::net::TcpStream;
 use tonic::body::Body;
 
-use crate::connection::coalesce::Coalesce;
 use crate::connection::executor::{Calls, ConnectionExecutor};
-use crate::connection::preface::{Preface, PrefaceReader};
+use crate::connection::preface::{Preface, PrefaceDetector};
+use crate::connection::socket::Socket;
 
 /// How connections are opened and checked.
 #[derive(Clone, Debug)]
@@ -97,7 +97,7 @@ async fn start_http2(
     options: &ConnectionOptions,
     activity: &Activity,
 ) -> Result<(SendRequest<Body>, BoxFuture<'static, ()>), ConnectError> {
-    let (io, mut preface) = PrefaceReader::new(io, Arc::clone(&activity.received));
+    let (detector, mut preface) = PrefaceDetector::new(Arc::clone(&activity.received));
     let executor = ConnectionExecutor::default();
     let (sender, connection) = Builder::new(executor.clone())
         .timer(TokioTimer::new())
@@ -108,7 +108,7 @@ async fn start_http2(
         // Flow control already limits each stream. A connection-wide limit would let unread pages and events block all
         // other calls.
         .initial_connection_window_size(MOST_WINDOW)
-        .handshake(TokioIo::new(Coalesce::new(io)))
+        .handshake(TokioIo::new(Socket::new(io, detector)))
         .await
         .map_err(io_error)?;
     let connection = async move {

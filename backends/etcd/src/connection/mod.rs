@@ -2,12 +2,12 @@
 
 pub(crate) mod client;
 pub(crate) mod cluster;
-mod coalesce;
 mod executor;
 mod failover;
-pub(crate) mod http2;
+mod http2;
 mod login;
 mod preface;
 mod reply;
 pub(crate) mod router;
 mod silence;
+mod socket;

@@ -1,12 +1,10 @@
 //! Inspects the first bytes from a server (its preface) to check that it is alive and speaks HTTP/2.
 
 use std::io;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::task::{Context, Poll, ready};
+use std::task::Poll;
 
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::oneshot;
 
 /// The length of a frame header up to and including its type field.
@@ -38,19 +36,18 @@ impl Preface {
     }
 }
 
-/// Wraps a connection and reports the server's [`Preface`].
-pub(crate) struct PrefaceReader<T> {
-    io: T,
+/// Observes a connection's reads, and reports the server's [`Preface`].
+pub(crate) struct PrefaceDetector {
     listener: Option<oneshot::Sender<io::Result<Preface>>>,
     head: Vec<u8>,
     /// Set by each read after the preface.
     received: Arc<AtomicBool>,
 }
 
-impl<T> PrefaceReader<T> {
-    pub(crate) fn new(io: T, received: Arc<AtomicBool>) -> (Self, oneshot::Receiver<io::Result<Preface>>) {
+impl PrefaceDetector {
+    pub(crate) fn new(received: Arc<AtomicBool>) -> (Self, oneshot::Receiver<io::Result<Preface>>) {
         let (listener, preface) = oneshot::channel();
-        (Self { io, listener: Some(listener), head: Vec::with_capacity(HEAD), received }, preface)
+        (Self { listener: Some(listener), head: Vec::with_capacity(HEAD), received }, preface)
     }
 
     fn report(&mut self, preface: io::Result<Preface>) {
@@ -62,70 +59,31 @@ impl<T> PrefaceReader<T> {
 
     /// Defers a write error until the preface has been read. A server that rejects a connection sends the reason before
     /// closing it, and that reason is more useful than "broken pipe". The pending read wakes the task.
-    fn after_preface<R>(&self, written: Poll<io::Result<R>>) -> Poll<io::Result<R>> {
+    pub(crate) fn after_preface<R>(&self, written: Poll<io::Result<R>>) -> Poll<io::Result<R>> {
         if matches!(written, Poll::Ready(Err(_))) && self.listener.is_some() { Poll::Pending } else { written }
     }
 
-    fn received(&mut self, bytes: &[u8]) {
-        let missing = HEAD.saturating_sub(self.head.len()).min(bytes.len());
-        self.head.extend(bytes.iter().take(missing));
-        if bytes.is_empty() || self.head.len() == HEAD {
-            let preface = Preface::of(&self.head);
-            self.report(Ok(preface));
+    /// Notes the result of a read. No bytes mean that the server has closed the connection.
+    pub(crate) fn note_read(&mut self, read: io::Result<&[u8]>) -> io::Result<()> {
+        if self.listener.is_none() {
+            self.received.store(true, Relaxed);
+            return read.map(drop);
         }
-    }
-}
-
-impl<T: AsyncRead + Unpin> AsyncRead for PrefaceReader<T> {
-    fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let this = &mut *self;
-        if this.listener.is_none() {
-            let read = ready!(Pin::new(&mut this.io).poll_read(context, into));
-            this.received.store(true, Relaxed);
-            return Poll::Ready(read);
-        }
-        let before = into.filled().len();
-        match ready!(Pin::new(&mut this.io).poll_read(context, into)) {
-            Ok(()) => {
-                this.received(into.filled().get(before..).unwrap_or_default());
-                Poll::Ready(Ok(()))
+        match read {
+            Ok(bytes) => {
+                self.head.extend(bytes.iter().take(HEAD.saturating_sub(self.head.len())));
+                if bytes.is_empty() || self.head.len() == HEAD {
+                    self.report(Ok(Preface::of(&self.head)));
+                }
+                Ok(())
             }
             Err(error) => {
                 // Report the original error, with its source, to the code that is connecting. Hyper gets a copy.
                 let copy = io::Error::new(error.kind(), error.to_string());
-                this.report(Err(error));
-                Poll::Ready(Err(copy))
+                self.report(Err(error));
+                Err(copy)
             }
         }
-    }
-}
-
-impl<T: AsyncWrite + Unpin> AsyncWrite for PrefaceReader<T> {
-    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        let written = Pin::new(&mut self.io).poll_write(context, bytes);
-        self.after_preface(written)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let written = Pin::new(&mut self.io).poll_flush(context);
-        self.after_preface(written)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.io).poll_shutdown(context)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        slices: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        let written = Pin::new(&mut self.io).poll_write_vectored(context, slices);
-        self.after_preface(written)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.io.is_write_vectored()
     }
 }
 
@@ -134,10 +92,12 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
+    use crate::connection::socket::Socket;
 
     async fn preface_of(pieces: &[&[u8]]) -> Preface {
         let (mut server, client) = tokio::io::duplex(64);
-        let (mut client, preface) = PrefaceReader::new(client, Arc::default());
+        let (detector, preface) = PrefaceDetector::new(Arc::default());
+        let mut client = Socket::new(client, detector);
         let mut read = Vec::new();
         for piece in pieces {
             server.write_all(piece).await.unwrap();
