@@ -4,7 +4,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_core::stream::BoxStream;
-use kvdb_core::backend::{Extras, Facts, PortworxLocks, check_batch, check_txn, details};
+use kvdb_core::backend::{Extras, Facts, PortworxLocks, check_batch, details};
 use kvdb_core::registry::{BackendFactory, Registration};
 use kvdb_core::{
     AdminReply, AdminRequest, Backend, Batch, Capabilities, ErrorKind, Feed, Fetched, Key, KeyRange, LeaseId,
@@ -169,7 +169,7 @@ impl Backend for EtcdBackend {
             return Ok(());
         }
         // Compacting again is harmless.
-        let Err(source) = client.kv().compact(number(before), None).await else { return Ok(()) };
+        let Err(source) = client.etcd.kv_client().compact(number(before), None).await else { return Ok(()) };
         let failed = error(Call::Read, source);
         match failed.kind() {
             ErrorKind::Compacted { .. } => Ok(()),
@@ -179,13 +179,7 @@ impl Backend for EtcdBackend {
     }
 
     async fn native_txn(&self, txn: &NativeTxn) -> Result<NativeReply> {
-        let client = self.cluster.client()?;
-        let limits = self.limits();
-        txn::check_depth(txn)?;
-        check_txn(txn, &limits)?;
-        txn::check_once(txn)?;
-        txn::check_size(txn, limits.batch_bytes)?;
-        txn::run(&client, txn).await
+        txn::run(&*self.cluster.client()?, txn, &self.limits()).await
     }
 
     async fn admin(&self, request: &AdminRequest) -> Result<AdminReply> {
@@ -193,7 +187,7 @@ impl Backend for EtcdBackend {
     }
 
     fn details(&self) -> Vec<(&'static str, String)> {
-        let endpoints = self.cluster.client().map(|client| client.endpoints().join(","));
+        let endpoints = self.cluster.client().map(|client| client.router.endpoints().join(","));
         endpoints.map(|endpoints| vec![(details::ENDPOINTS, endpoints)]).unwrap_or_default()
     }
 

@@ -34,8 +34,8 @@ impl Leases {
     pub(crate) async fn grant(&self, client: &Client, ttl: Duration) -> Result<(LeaseId, Duration)> {
         let whole = ttl.as_secs().saturating_add(u64::from(ttl.subsec_nanos() > 0)).max(1);
         let seconds = i64::try_from(whole).unwrap_or(i64::MAX);
-        let grant = || async { client.lease().grant(seconds, None).await };
-        let response = client.failover().repeat(grant).await.map_err(|source| error(Call::Read, source))?.0;
+        let grant = || async { client.etcd.lease_client().grant(seconds, None).await };
+        let response = client.router.failover.repeat(grant).await.map_err(|source| error(Call::Read, source))?.0;
         let granted = u64::try_from(response.ttl).unwrap_or_default();
         if granted > whole {
             self.shortest.fetch_max(granted, Ordering::Relaxed);
@@ -70,14 +70,14 @@ async fn renew(client: &Client, id: i64) -> Result<i64> {
 
 pub(crate) async fn revoke(client: &Client, lease: &LeaseId) -> Result<()> {
     let number = lease_number(lease).ok_or_else(|| no_lease(lease))?;
-    client.lease().revoke(number).await.map(drop).map_err(|source| error(Call::Write, source))
+    client.etcd.lease_client().revoke(number).await.map(drop).map_err(|source| error(Call::Write, source))
 }
 
 /// Returns the remaining time of a lease, and its keys.
 pub(crate) async fn info(client: &Client, lease: &LeaseId) -> Result<LeaseInfo> {
     let number = lease_number(lease).ok_or_else(|| no_lease(lease))?;
     let options = LeaseTimeToLiveOptions::new().with_keys();
-    let response = client.lease().time_to_live(number, Some(options)).await;
+    let response = client.etcd.lease_client().time_to_live(number, Some(options)).await;
     let response = response.map_err(|source| error(Call::Read, source))?.0;
     // For a lease that does not exist, etcd returns the TTL -1 and a granted TTL of 0.
     if response.granted_ttl <= 0 {

@@ -30,10 +30,10 @@ pub(crate) async fn add(client: &Client, host: &str, port: u16, name: &str, lear
     let url = peer_url(scheme, host, port)?;
     let options = learner.then(|| MemberAddOptions::new().with_is_learner());
     // etcd hashes a member's address and the current second into its id, and refuses an id that was used before.
-    let added = unless(MEMBER_NOT_FOUND, client.cluster().member_add([url], options).await)?.ok_or_else(|| {
-        Error::new(ErrorKind::Unavailable, "a member with this address was removed less than a second ago; try again")
-            .with_retry(Retry::Safe)
-    })?;
+    let Some(added) = unless(MEMBER_NOT_FOUND, client.etcd.cluster_client().member_add([url], options).await)? else {
+        let message = "a member with this address was removed less than a second ago; try again";
+        return Err(Error::new(ErrorKind::Unavailable, message).with_retry(Retry::Safe));
+    };
     let id = added.member().map(Member::id);
     Ok(peer_urls(added.member_list().iter().map(|member| {
         let name = if Some(member.id()) == id { name } else { member.name() };
@@ -43,7 +43,7 @@ pub(crate) async fn add(client: &Client, host: &str, port: u16, name: &str, lear
 
 /// Promotes a learner to a voting member. Succeeds if the member already votes.
 pub(crate) async fn promote(client: &Client, id: u64) -> Result<()> {
-    unless(NOT_A_LEARNER, client.cluster().member_promote(id).await).map(drop)
+    unless(NOT_A_LEARNER, client.etcd.cluster_client().member_promote(id).await).map(drop)
 }
 
 pub(crate) async fn update(client: &Client, host: &str, port: u16, name: &str) -> Result<PeerUrls> {
@@ -56,7 +56,7 @@ pub(crate) async fn update(client: &Client, host: &str, port: u16, name: &str) -
         return Err(several());
     }
     let url = peer_url(scheme_of(member.peer_urls()).unwrap_or(SCHEME), host, port)?;
-    let updated = client.cluster().member_update(member.id(), [url]).await.map_err(write)?;
+    let updated = client.etcd.cluster_client().member_update(member.id(), [url]).await.map_err(write)?;
     Ok(peer_urls(updated.members().iter().map(|member| (member.id(), member.name(), member.peer_urls().to_vec()))))
 }
 
@@ -86,13 +86,13 @@ async fn leave(client: &Client, view: &View, id: u64) -> Result<()> {
     // The client adds its own scheme.
     let staying: Vec<String> =
         staying.map(|url| url.split_once("://").map_or(url.as_str(), |(_, place)| place).to_owned()).collect();
-    let mut endpoints = client.endpoints();
+    let mut endpoints = client.router.endpoints();
     endpoints.retain(|endpoint| !leaving.client_urls().iter().any(|url| is_at(url, endpoint)));
     if endpoints.is_empty() {
         endpoints.clone_from(&staying);
     }
     if endpoints.is_empty() {
-        endpoints = client.endpoints();
+        endpoints = client.router.endpoints();
     }
     // Another cluster at one of these addresses would report the member as not found.
     let witness = first_view(client, endpoints.clone(), Some(view.cluster)).await?;
@@ -118,7 +118,7 @@ struct View {
 }
 
 async fn now(client: &Client) -> Result<View> {
-    first_view(client, client.endpoints(), None).await
+    first_view(client, client.router.endpoints(), None).await
 }
 
 /// Queries all endpoints, and returns the first reply. If `cluster` is set, only a reply from that cluster counts.

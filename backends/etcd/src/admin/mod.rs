@@ -25,7 +25,7 @@ const WITHIN: Duration = Duration::from_secs(2);
 /// stop halfway. Repeat the call to complete them.
 pub(crate) async fn admin(client: &Client, request: &AdminRequest) -> Result<AdminReply> {
     if !matches!(request, AdminRequest::Endpoints | AdminRequest::SetEndpoints(_)) {
-        client.check_endpoints().await?;
+        client.router.check_endpoints().await?;
     }
     match request {
         AdminRequest::AddUser { name, password } => users::add(client, name, password).await.map(done),
@@ -50,7 +50,7 @@ pub(crate) async fn admin(client: &Client, request: &AdminRequest) -> Result<Adm
         AdminRequest::ListMembers { within } => {
             status::list(client, within.unwrap_or(WITHIN)).await.map(AdminReply::Members)
         }
-        AdminRequest::Endpoints => Ok(AdminReply::Endpoints(client.endpoints())),
+        AdminRequest::Endpoints => Ok(AdminReply::Endpoints(client.router.endpoints())),
         AdminRequest::SetEndpoints(endpoints) => set_endpoints(client, endpoints).map(done),
         AdminRequest::Defragment { endpoint, .. } => defragment(client, endpoint).await.map(done),
         other => Err(Error::unsupported(other.needs())),
@@ -119,7 +119,7 @@ fn write(source: etcd_client::Error) -> Error {
 fn unless<T>(expected: &str, response: Result<T, etcd_client::Error>) -> Result<Option<T>> {
     match response {
         Ok(response) => Ok(Some(response)),
-        Err(etcd_client::Error::GRpcStatus(status)) if messages::text(status.message()) == expected => Ok(None),
+        Err(source) if messages::is(&source, expected) => Ok(None),
         Err(source) => Err(error(Call::Write, source)),
     }
 }

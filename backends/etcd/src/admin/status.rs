@@ -7,12 +7,12 @@ use std::time::Duration;
 use etcd_client::{Member, StatusResponse};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use kvdb_core::{Error, ErrorKind, MemberInfo, Result, Retry, Revision};
-use kvdb_net::Call;
+use kvdb_core::{Error, ErrorKind, MemberInfo, Result, Retry};
 use tokio::time::Instant;
 
-use super::{error, is_refusal, with_lookups_within};
+use super::{is_refusal, read, with_lookups_within};
 use crate::connection::client::Client;
+use crate::convert::revision;
 
 /// The reply of a member, and how long it took.
 struct Reply {
@@ -36,13 +36,10 @@ pub(crate) async fn list(client: &Client, within: Duration) -> Result<BTreeMap<u
 async fn ask_all(client: &Client, within: Duration) -> Result<BTreeMap<u64, MemberInfo>> {
     let mut over = pin!(tokio::time::sleep(within));
     let mut asked = HashSet::new();
-    let mut open = FuturesUnordered::new();
-    for endpoint in client.endpoints() {
-        if asked.insert(endpoint.clone()) {
-            open.push(ask(client, endpoint));
-        }
-    }
-    let (mut replies, mut failed) = (Replies::default(), None);
+    let mut ask_once = |endpoint: String| asked.insert(endpoint.clone()).then(|| ask(client, endpoint));
+    let mut open: FuturesUnordered<_> = client.router.endpoints().into_iter().filter_map(&mut ask_once).collect();
+    let mut replies = Replies::default();
+    let mut failed = None;
     while !replies.is_complete() {
         let response = tokio::select! {
             response = open.next() => response,
@@ -50,11 +47,8 @@ async fn ask_all(client: &Client, within: Duration) -> Result<BTreeMap<u64, Memb
         };
         match response {
             Some(Ok(response)) => {
-                for url in response.members.iter().flatten().flat_map(Member::client_urls) {
-                    if asked.insert(url.clone()) {
-                        open.push(ask(client, url.clone()));
-                    }
-                }
+                let urls = response.members.iter().flatten().flat_map(Member::client_urls);
+                open.extend(urls.cloned().filter_map(&mut ask_once));
                 replies.keep(response);
             }
             Some(Err(error)) if is_refusal(&error) => return Err(error),
@@ -72,7 +66,7 @@ async fn ask_all(client: &Client, within: Duration) -> Result<BTreeMap<u64, Memb
 async fn ask(client: &Client, endpoint: String) -> Result<Reply> {
     let started = Instant::now();
     let one = client.alone(&endpoint).await?;
-    let status = one.maintenance_client().status().await.map_err(|source| error(Call::Read, source))?;
+    let status = one.maintenance_client().status().await.map_err(read)?;
     let latency = started.elapsed();
     let members = one.cluster_client().member_list().await.ok().map(|list| list.members().to_vec());
     Ok(Reply { status, latency, members })
@@ -126,8 +120,7 @@ fn info(member: &Member, response: Option<&Reply>, leader: u64) -> MemberInfo {
     let alarms = status.errors().iter().filter_map(|error| Some(error.split_once("alarm:")?.1.trim()));
     info.alarms = alarms.collect::<BTreeSet<_>>().into_iter().map(str::to_owned).collect();
     info.version = status.version().to_owned();
-    let revision = status.header().map_or(0, |header| header.revision());
-    info.revision = Revision::new(u64::try_from(revision).unwrap_or_default());
+    info.revision = revision(status.header().map_or(0, |header| header.revision()));
     info.latency = Some(*latency);
     info
 }

@@ -20,7 +20,7 @@ pub(crate) async fn add(client: &Client, name: &str, password: &Secret) -> Resul
     if password.reveal().is_empty() {
         return Err(Error::invalid("the password is empty; nobody could log in with it"));
     }
-    let mut auth = client.auth();
+    let mut auth = client.etcd.auth_client();
     if unless(ROLE_EXISTS, auth.role_add(name).await)?.is_none() {
         let role = auth.role_get(name).await.map_err(read)?;
         if !role.permissions().is_empty() {
@@ -41,7 +41,7 @@ pub(crate) async fn add(client: &Client, name: &str, password: &Secret) -> Resul
 /// exists, so a retry can finish an interrupted removal.
 pub(crate) async fn remove(client: &Client, name: &str) -> Result<()> {
     named(name)?;
-    let mut auth = client.auth();
+    let mut auth = client.etcd.auth_client();
     let user = unless(USER_NOT_FOUND, auth.user_delete(name).await)?;
     let mut shared = false;
     for other in auth.user_list().await.map_err(read)?.users() {
@@ -66,7 +66,7 @@ pub(crate) async fn grant(client: &Client, name: &str, permission: PermissionTyp
     };
     let granted = Permission::new(kind, prefix);
     let granted = if prefix.is_empty() { granted.with_all_keys() } else { granted.with_prefix() };
-    client.auth().role_grant_permission(name, granted).await.map(drop).map_err(write)
+    client.etcd.auth_client().role_grant_permission(name, granted).await.map(drop).map_err(write)
 }
 
 /// Revokes the grant for `prefix`, if there is one. Logs a warning if the user still has access to keys with that prefix.
@@ -74,7 +74,7 @@ pub(crate) async fn revoke(client: &Client, name: &str, prefix: &str) -> Result<
     named(name)?;
     let range = RoleRevokePermissionOptions::new();
     let range = if prefix.is_empty() { range.with_all_keys() } else { range.with_prefix() };
-    unless(NOT_GRANTED, client.auth().role_revoke_permission(name, prefix, Some(range)).await)?;
+    unless(NOT_GRANTED, client.etcd.auth_client().role_revoke_permission(name, prefix, Some(range)).await)?;
     if !is_for_locks(prefix.as_bytes())
         && !matches!(
             tokio::time::timeout(OVERLAP_CHECK_TIMEOUT, warn_of_overlaps(client, name, prefix)).await,
@@ -94,7 +94,7 @@ fn is_for_locks(prefix: &[u8]) -> bool {
 
 /// Logs each permission of the user's roles that covers a key with this prefix, including those that `list` leaves out.
 async fn warn_of_overlaps(client: &Client, name: &str, prefix: &str) -> Result<()> {
-    let mut auth = client.auth();
+    let mut auth = client.etcd.auth_client();
     let Some(user) = found(auth.user_get(name).await)? else { return Ok(()) };
     for role in user.roles() {
         let permissions = match role.as_str() {
@@ -138,7 +138,7 @@ fn describe(granted: &Permission) -> String {
 
 /// Lists the users and the prefix grants of their roles. Skips users and roles that are removed concurrently.
 pub(crate) async fn list(client: &Client) -> Result<BTreeMap<String, Vec<UserGrant>>> {
-    let mut auth = client.auth();
+    let mut auth = client.etcd.auth_client();
     let mut roles = BTreeMap::new();
     for name in auth.role_list().await.map_err(read)?.roles() {
         if let Some(role) = found(auth.role_get(name.as_str()).await)? {
@@ -176,7 +176,7 @@ fn user_grant(granted: &Permission) -> Option<UserGrant> {
 /// Returns `None` for a user or role that does not exist.
 fn found<T>(response: std::result::Result<T, etcd_client::Error>) -> Result<Option<T>> {
     match response.map_err(read) {
-        Err(error) if *error.kind() == ErrorKind::NotFound => Ok(None),
+        Err(error) if error.is_not_found() => Ok(None),
         response => response.map(Some),
     }
 }

@@ -148,17 +148,16 @@ impl EtcdConfig {
     /// # Errors
     /// Returns `InvalidConfig`, naming the option, if a duration is zero.
     pub(crate) fn check_durations(&self) -> Result<()> {
-        [
+        let durations = [
             (self.dial_timeout, "dial_timeout"),
             (self.keep_alive_time, "keep_alive_time"),
             (self.keep_alive_timeout, "keep_alive_timeout"),
             (self.watch_progress_interval, "watch_progress_interval"),
-        ]
-        .into_iter()
-        .try_for_each(|(duration, name)| match duration.is_zero() {
-            true => Err(invalid(format!("`{name}` must be longer than 0; remove it to use the default"))),
-            false => Ok(()),
-        })
+        ];
+        match durations.iter().find(|(duration, _)| duration.is_zero()) {
+            Some((_, name)) => Err(invalid(format!("`{name}` must be longer than 0; remove it to use the default"))),
+            None => Ok(()),
+        }
     }
 
     /// Returns the store's limits, with the shortest TTL that etcd accepts.

@@ -4,7 +4,7 @@ use std::error::Error as _;
 use std::sync::Arc;
 use std::time::Duration;
 
-use etcd_client::{AuthClient, Channel, ClusterClient, KvClient, LeaseClient, MaintenanceClient, WatchClient};
+use etcd_client::{Channel, KvClient};
 use kvdb_core::{Error, ErrorKind, Result, Retry};
 use kvdb_net::{Call, Connector, Credential, Endpoint, parse_endpoints, uses_tls};
 use tokio::time::{Instant, timeout_at};
@@ -12,7 +12,6 @@ use tonic::Status;
 use tonic::client::Grpc;
 
 use crate::config::EtcdConfig;
-use crate::connection::failover::Failover;
 use crate::connection::http2::ConnectionOptions;
 use crate::connection::login::Login;
 use crate::connection::router::Router;
@@ -25,14 +24,17 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(366 * 24 * 3600);
 const PORT: u16 = 2379;
 
 /// The client that all calls on a handle share. Its sub-clients are cheap clones.
+#[derive(derive_more::Debug)]
+#[debug("Client {{ endpoints: {:?}, .. }}", router.endpoints())]
 pub(crate) struct Client {
-    inner: etcd_client::Client,
-    router: Router,
+    /// Sends each call, including maintenance calls, to whichever member the router picks. Use [`Client::alone`] to target a
+    /// specific member. A watch ends if its member loses the leader.
+    pub(crate) etcd: etcd_client::Client,
+    pub(crate) router: Router,
     access: Access,
 }
 
 /// The settings and credentials for connecting to any member.
-#[derive(Clone, Debug)]
 struct Access {
     tls: bool,
     connection: Arc<ConnectionOptions>,
@@ -50,43 +52,17 @@ impl Client {
     pub(crate) async fn connect(endpoints: &[String], config: &EtcdConfig) -> Result<Self> {
         let (access, endpoints) = Access::new(endpoints, config)?;
         let router = Router::new(endpoints, Arc::clone(&access.connection));
-        let inner = access.client(&router).await?;
-        Ok(Self { inner, router, access })
-    }
-
-    pub(crate) fn kv(&self) -> KvClient {
-        self.inner.kv_client()
+        let etcd = access.client(&router).await?;
+        Ok(Self { etcd, router, access })
     }
 
     /// Returns a KV client that accepts replies of any size.
     pub(crate) fn kv_unbounded(&self) -> KvClient {
-        self.kv().max_decoding_message_size(usize::MAX)
-    }
-
-    /// Returns the watch client. A watch ends if its member loses the leader.
-    pub(crate) fn watch(&self) -> WatchClient {
-        self.inner.watch_client()
-    }
-
-    pub(crate) fn lease(&self) -> LeaseClient {
-        self.inner.lease_client()
-    }
-
-    pub(crate) fn auth(&self) -> AuthClient {
-        self.inner.auth_client()
-    }
-
-    pub(crate) fn cluster(&self) -> ClusterClient {
-        self.inner.cluster_client()
-    }
-
-    /// Maintenance calls apply to whichever member the router picks. Use [`Client::alone`] to target a specific member.
-    pub(crate) fn maintenance(&self) -> MaintenanceClient {
-        self.inner.maintenance_client()
+        self.etcd.kv_client().max_decoding_message_size(usize::MAX)
     }
 
     /// Returns a client for a single endpoint, with the same user. Use it for calls that target one member, such as
-    /// status and defragmentation.
+    /// status and defragmentation. Call [`Router::check_endpoints`] first.
     ///
     /// # Errors
     /// Same as [`Client::connect`].
@@ -103,11 +79,6 @@ impl Client {
         self.access.client(&Router::new(endpoints, Arc::clone(&self.access.connection)).for_one_call()).await
     }
 
-    /// Returns the [`Failover`], which retries calls that are stuck on an unhealthy member.
-    pub(crate) fn failover(&self) -> &Failover {
-        &self.router.failover
-    }
-
     /// Returns a raw gRPC client, for calls whose replies `etcd_client` discards.
     pub(crate) fn grpc(&self) -> Grpc<Channel> {
         Grpc::new(self.access.channel(&self.router))
@@ -115,7 +86,7 @@ impl Client {
 
     /// Opens a stream. If etcd rejects the token, logs in again and retries once. The channel handles this for unary calls.
     pub(crate) async fn stream<T, F: Future<Output = Result<T>>>(&self, open: impl Fn() -> F) -> Result<T> {
-        let open = || self.failover().repeat(&open);
+        let open = || self.router.failover.repeat(&open);
         let Some(login) = &self.access.user else { return open().await };
         let token = login.token();
         match open().await {
@@ -126,16 +97,6 @@ impl Client {
         open().await
     }
 
-    /// The endpoints that calls go to, with scheme and port.
-    pub(crate) fn endpoints(&self) -> Vec<String> {
-        self.router.endpoints()
-    }
-
-    /// Fails if the endpoints belong to different clusters. Call this before using [`Client::alone`].
-    pub(crate) async fn check_endpoints(&self) -> Result<()> {
-        Ok(self.router.check_endpoints().await?)
-    }
-
     /// Routes later calls to these endpoints, or to the local server if the list is empty.
     ///
     /// # Errors
@@ -143,12 +104,6 @@ impl Client {
     pub(crate) fn set_endpoints(&self, endpoints: &[String]) -> Result<()> {
         self.router.set_endpoints(&self.access.endpoints(endpoints)?);
         Ok(())
-    }
-}
-
-impl std::fmt::Debug for Client {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Client").field("endpoints", &self.endpoints()).finish_non_exhaustive()
     }
 }
 
@@ -181,7 +136,8 @@ impl Access {
     /// Returns a client that sends its calls through `router`. If a login is needed, retries it until the timeout.
     async fn client(&self, router: &Router) -> Result<etcd_client::Client> {
         let deadline = Instant::now() + self.timeout;
-        let (mut backoff, mut last) = (kvdb_net::backoff(), None);
+        let mut backoff = kvdb_net::backoff();
+        let mut last = None;
         loop {
             let client = async {
                 if let Some(login) = self.user.as_ref().filter(|login| login.token().is_none()) {

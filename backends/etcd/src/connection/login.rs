@@ -17,7 +17,7 @@ use tower::util::{BoxCloneSyncService, service_fn};
 
 use crate::connection::failover::{has_served, probe};
 use crate::connection::router::{KEEP_ALIVE, RANGE, Router, WATCH};
-use crate::error::messages::{AUTH_OFF, WRONG_PASSWORD, needs_token, text};
+use crate::error::messages::{self, AUTH_OFF, WRONG_PASSWORD, needs_token};
 
 /// A call is late if its reply has not started after this time.
 const LATE: Duration = Duration::from_millis(500);
@@ -69,11 +69,11 @@ impl Login {
         let mut auth = etcd_client::Client::from_channel(router.channel(), None).await?.auth_client();
         let password = self.password.current();
         let mut reply = auth.authenticate(self.name.clone(), password.reveal().to_owned()).await;
-        if reply.as_ref().is_err_and(|error| says(error, WRONG_PASSWORD)) && self.password.reload(&password) {
+        if reply.as_ref().is_err_and(|error| messages::is(error, WRONG_PASSWORD)) && self.password.reload(&password) {
             reply = auth.authenticate(self.name.clone(), self.password.current().reveal().to_owned()).await;
         }
         let token = match reply {
-            Err(error) if says(&error, AUTH_OFF) => {
+            Err(error) if messages::is(&error, AUTH_OFF) => {
                 tracing::warn!(target: "kvdb::notice", "authentication is off in etcd: the user and the password are not checked until `etcdctl auth enable`");
                 String::new()
             }
@@ -176,8 +176,4 @@ fn with_token(mut request: Request<Body>, token: Option<&HeaderValue>) -> Reques
         request.headers_mut().insert("token", token.clone());
     }
     request
-}
-
-fn says(error: &Error, message: &str) -> bool {
-    matches!(error, Error::GRpcStatus(status) if text(status.message()) == message)
 }

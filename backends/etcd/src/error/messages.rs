@@ -1,8 +1,10 @@
 //! Classifies etcd's error messages. The strings come from its `rpctypes` package and are the same from 3.4 to 3.6.
 
+use std::time::Duration;
+
 use kvdb_core::{ErrorKind, Revision};
 
-use Effect::{NotDone, Refused, Unknown};
+use Effect::{NotDone, Refused, Unknown, Unreadable};
 use kvdb_net::{Effect, Failure};
 
 use crate::config::{BATCH_OPS, REQUEST_BYTES, TTL_MAX};
@@ -26,6 +28,11 @@ pub(crate) fn needs_token(message: &str) -> bool {
     matches!(text(message), NO_TOKEN | INVALID_TOKEN | OLD_TOKEN)
 }
 
+/// Returns whether etcd replied with this message.
+pub(crate) fn is(error: &etcd_client::Error, message: &str) -> bool {
+    matches!(error, etcd_client::Error::GRpcStatus(status) if text(status.message()) == message)
+}
+
 /// Strips etcd's component prefixes from a message.
 pub(crate) fn text(message: &str) -> &str {
     ["etcdserver: ", "mvcc: ", "auth: "].into_iter().fold(message, |message, part| message.trim_prefix(part))
@@ -33,58 +40,24 @@ pub(crate) fn text(message: &str) -> &str {
 
 pub(super) fn failure(message: &str) -> Option<Failure> {
     let message = text(message);
-    cluster(message).or_else(|| data(message)).or_else(|| users(message)).or_else(|| administration(message))
+    outage(message).or_else(|| too_long(message)).or_else(|| refusal(message))
 }
 
-fn administration(message: &str) -> Option<Failure> {
+/// Classifies the errors that come from the state of the cluster or of the connection, rather than from the call.
+fn outage(message: &str) -> Option<Failure> {
+    // tonic reports these errors when a gateway truncates a reply.
+    let truncated =
+        ["Missing response message", "Unexpected EOF decoding stream", "protocol error: missing grpc-status"];
     let (kind, effect, advice) = match message {
-        USER_EXISTS => (ErrorKind::AlreadyExists, Refused, "the user exists already"),
-        USER_NOT_FOUND => (ErrorKind::NotFound, Refused, "there is no user of this name"),
-        ROLE_EXISTS => (ErrorKind::AlreadyExists, Refused, "the role exists already"),
-        ROLE_NOT_FOUND => (ErrorKind::NotFound, Refused, "there is no role of this name; adding the user makes it"),
-        NOT_GRANTED => (ErrorKind::NotFound, Refused, "the role does not have this permission"),
-        "invalid auth management" => {
-            (ErrorKind::InvalidArgument, Refused, "with authentication on, `root` and its role cannot be removed")
-        }
-        MEMBER_NOT_FOUND => (ErrorKind::MemberNotFound, Refused, "there is no such member"),
-        "member ID already exist" => (ErrorKind::AlreadyExists, Refused, "the member exists already"),
-        "Peer URLs already exists" => (ErrorKind::AlreadyExists, Refused, "a member has this address already"),
-        NOT_A_LEARNER => (ErrorKind::InvalidArgument, Refused, "the member votes already"),
-        // etcd returns this for about 5 s after a member starts.
-        "unhealthy cluster" => (ErrorKind::Unavailable, NotDone, "a member is down or has just connected: try again"),
-        "can only promote a learner member which is in sync with leader" => {
-            (ErrorKind::Unavailable, NotDone, "the learner is not in sync with the leader yet")
-        }
-        "re-configuration failed due to not enough started members" => (
-            ErrorKind::NoQuorum,
-            Refused,
-            "too few started members would be left; start or remove those that do not run first",
-        ),
-        "too many learner members in cluster" => {
-            (ErrorKind::InvalidArgument, Refused, "the cluster takes no more learners; promote or remove one first")
-        }
-        _ => return None,
-    };
-    Some(Failure::new(kind, effect, advice))
-}
-
-fn cluster(message: &str) -> Option<Failure> {
-    // The rest of the message names one of several likely causes.
-    if message.starts_with("request timed out") {
-        return Some(Failure::new(
+        // The rest of the message names one of several likely causes.
+        _ if message.starts_with("request timed out") => (
             ErrorKind::NoQuorum,
             Unknown,
             "the members did not agree in time: check that most of them run and reach each other",
-        ));
-    }
-    // tonic reports these errors when a gateway truncates a reply.
-    if ["Missing response message", "Unexpected EOF decoding stream", "protocol error: missing grpc-status"]
-        .iter()
-        .any(|start| message.starts_with(start))
-    {
-        return Some(Failure::new(ErrorKind::Unavailable, Unknown, "the reply is incomplete"));
-    }
-    let (kind, fate, advice) = match message {
+        ),
+        _ if truncated.iter().any(|start| message.starts_with(start)) => {
+            (ErrorKind::Unavailable, Unknown, "the reply is incomplete")
+        }
         "no leader" => (
             ErrorKind::NoQuorum,
             NotDone,
@@ -104,29 +77,41 @@ fn cluster(message: &str) -> Option<Failure> {
             NotDone,
             "the endpoint is a learner, which serves no such calls: name voting members as endpoints",
         ),
-        "given member URLs are invalid" => {
-            (ErrorKind::InvalidArgument, Refused, "a peer URL is written http://host:port or https://host:port")
+        // etcd applies a write that passes its first quota check and fails the second (`quotaApplierV3` in its `apply.go`).
+        "database space exceeded" => (
+            ErrorKind::StorageFull,
+            Unreadable,
+            "a member's database is over its quota (alarm NOSPACE): compact, defragment every member, then disarm the \
+             alarm",
+        ),
+        OLD_TOKEN => (ErrorKind::Unavailable, NotDone, "users or roles were changed meanwhile: try again"),
+        // etcd returns this for about 5 s after a member starts.
+        "unhealthy cluster" => (ErrorKind::Unavailable, NotDone, "a member is down or has just connected: try again"),
+        "can only promote a learner member which is in sync with leader" => {
+            (ErrorKind::Unavailable, NotDone, "the learner is not in sync with the leader yet")
         }
-        "not leader" => (ErrorKind::InvalidArgument, Refused, "only the leader can do this: send it to its endpoint"),
+        _ => return None,
+    };
+    Some(Failure::new(kind, effect, advice))
+}
+
+/// Classifies the errors with which etcd rejects a call without applying it, and would reject it again.
+fn refusal(message: &str) -> Option<Failure> {
+    let (kind, advice) = match message {
+        // The cluster.
+        "given member URLs are invalid" => {
+            (ErrorKind::InvalidArgument, "a peer URL is written http://host:port or https://host:port")
+        }
+        "not leader" => (ErrorKind::InvalidArgument, "only the leader can do this: send it to its endpoint"),
         "bad leader transferee" => {
-            (ErrorKind::InvalidArgument, Refused, "that member cannot lead: name a voting member that runs")
+            (ErrorKind::InvalidArgument, "that member cannot lead: name a voting member that runs")
         }
         "corrupt cluster" => (
             ErrorKind::Corrupt,
-            Refused,
             "members' data differ (alarm CORRUPT): find the wrong one with `etcdctl endpoint hashkv`, replace it, and \
              disarm the alarm",
         ),
-        _ => return None,
-    };
-    Some(Failure::new(kind, fate, advice))
-}
-
-fn data(message: &str) -> Option<Failure> {
-    if let Some(failure) = too_long(message) {
-        return Some(failure);
-    }
-    let (kind, advice) = match message {
+        // Keys and leases.
         "request is too large" => (
             ErrorKind::TooLarge { limit: REQUEST_BYTES },
             "more bytes than the server's --max-request-bytes, 1.5 MiB unless set: set `max_request_bytes` to it",
@@ -150,24 +135,61 @@ fn data(message: &str) -> Option<Failure> {
             ErrorKind::FutureRevision { current: Revision::ZERO },
             "the store has not reached that revision: it comes from another cluster, or from before a restore",
         ),
-        // etcd applies a write that passes its first quota check and fails the second (`quotaApplierV3` in its `apply.go`).
-        "database space exceeded" => {
-            let advice = "a member's database is over its quota (alarm NOSPACE): compact, defragment every member, then \
-                          disarm the alarm";
-            return Some(Failure::new(ErrorKind::StorageFull, Effect::Unreadable, advice));
-        }
         "requested lease not found" | "lease not found" => {
             (ErrorKind::LeaseNotFound, "the lease has expired or was revoked: grant a new one")
         }
         "lease already exists" => (ErrorKind::AlreadyExists, "the id of the lease is taken: choose another one"),
         "too large lease TTL" => (
-            ErrorKind::TtlNotSupported { min: std::time::Duration::from_secs(1), max: Some(TTL_MAX) },
+            ErrorKind::TtlNotSupported { min: Duration::from_secs(1), max: Some(TTL_MAX) },
             "no lease lives longer than 9,000,000,000 s",
         ),
         "ttl is 0" => (
-            ErrorKind::TtlNotSupported { min: std::time::Duration::from_secs(1), max: Some(TTL_MAX) },
+            ErrorKind::TtlNotSupported { min: Duration::from_secs(1), max: Some(TTL_MAX) },
             "a lease lives for a second at least",
         ),
+        // Authentication.
+        WRONG_PASSWORD => (
+            ErrorKind::Unauthenticated,
+            "wrong user or password: check `username` and `password` (the command also takes them from ETCDCTL_USER)",
+        ),
+        NO_TOKEN => {
+            (ErrorKind::Unauthenticated, "the store has users and none was given: set `username` and `password`")
+        }
+        INVALID_TOKEN => (ErrorKind::Unauthenticated, "the server accepts neither the old token nor a new one"),
+        AUTH_OFF => (
+            ErrorKind::InvalidConfig,
+            "authentication is off in the store: remove `username` and `password`, or run `etcdctl auth enable`",
+        ),
+        "permission denied" => (ErrorKind::PermissionDenied, "the user's roles do not allow this: grant one that does"),
+        "permission not given" => (ErrorKind::InvalidArgument, "the permission to grant is missing"),
+        "role name is empty" => (ErrorKind::InvalidArgument, "the name of the role is empty"),
+        "role is not granted to the user" => (ErrorKind::NotFound, "the user does not have that role"),
+        "root user does not exist" => {
+            (ErrorKind::InvalidArgument, "authentication needs a user `root`: add that user first")
+        }
+        "root user does not have root role" => (
+            ErrorKind::InvalidArgument,
+            "authentication needs a user `root` with the role `root`: grant the role first",
+        ),
+        // Changes to users and members.
+        USER_EXISTS => (ErrorKind::AlreadyExists, "the user exists already"),
+        USER_NOT_FOUND => (ErrorKind::NotFound, "there is no user of this name"),
+        ROLE_EXISTS => (ErrorKind::AlreadyExists, "the role exists already"),
+        ROLE_NOT_FOUND => (ErrorKind::NotFound, "there is no role of this name; adding the user makes it"),
+        NOT_GRANTED => (ErrorKind::NotFound, "the role does not have this permission"),
+        "invalid auth management" => {
+            (ErrorKind::InvalidArgument, "with authentication on, `root` and its role cannot be removed")
+        }
+        MEMBER_NOT_FOUND => (ErrorKind::MemberNotFound, "there is no such member"),
+        "member ID already exist" => (ErrorKind::AlreadyExists, "the member exists already"),
+        "Peer URLs already exists" => (ErrorKind::AlreadyExists, "a member has this address already"),
+        NOT_A_LEARNER => (ErrorKind::InvalidArgument, "the member votes already"),
+        "re-configuration failed due to not enough started members" => {
+            (ErrorKind::NoQuorum, "too few started members would be left; start or remove those that do not run first")
+        }
+        "too many learner members in cluster" => {
+            (ErrorKind::InvalidArgument, "the cluster takes no more learners; promote or remove one first")
+        }
         _ => return None,
     };
     Some(Failure::new(kind, Refused, advice))
@@ -192,41 +214,4 @@ fn too_long(message: &str) -> Option<Failure> {
         return Some(Failure::new(ErrorKind::TooLarge { limit }, Unknown, advice));
     }
     None
-}
-
-fn users(message: &str) -> Option<Failure> {
-    let (kind, advice) = match message {
-        WRONG_PASSWORD => (
-            ErrorKind::Unauthenticated,
-            "wrong user or password: check `username` and `password` (the command also takes them from ETCDCTL_USER)",
-        ),
-        NO_TOKEN => {
-            (ErrorKind::Unauthenticated, "the store has users and none was given: set `username` and `password`")
-        }
-        INVALID_TOKEN => (ErrorKind::Unauthenticated, "the server accepts neither the old token nor a new one"),
-        AUTH_OFF => (
-            ErrorKind::InvalidConfig,
-            "authentication is off in the store: remove `username` and `password`, or run `etcdctl auth enable`",
-        ),
-        "permission denied" => (ErrorKind::PermissionDenied, "the user's roles do not allow this: grant one that does"),
-        "permission not given" => (ErrorKind::InvalidArgument, "the permission to grant is missing"),
-        "role name is empty" => (ErrorKind::InvalidArgument, "the name of the role is empty"),
-        "role is not granted to the user" => (ErrorKind::NotFound, "the user does not have that role"),
-        "root user does not exist" => {
-            (ErrorKind::InvalidArgument, "authentication needs a user `root`: add that user first")
-        }
-        "root user does not have root role" => (
-            ErrorKind::InvalidArgument,
-            "authentication needs a user `root` with the role `root`: grant the role first",
-        ),
-        OLD_TOKEN => {
-            return Some(Failure::new(
-                ErrorKind::Unavailable,
-                NotDone,
-                "users or roles were changed meanwhile: try again",
-            ));
-        }
-        _ => return None,
-    };
-    Some(Failure::new(kind, Refused, advice))
 }

@@ -1,13 +1,12 @@
 //! Lists a range in pages of roughly equal size, all at one revision. The next page is prefetched while the caller
 //! processes the current one.
 
-use std::future::Future;
-use std::pin::Pin;
 use std::sync::Arc;
 
 use etcd_client::proto::PbRangeResponse;
 use etcd_client::{GetOptions, SortOrder, SortTarget};
 use futures_core::stream::BoxStream;
+use futures_util::future::BoxFuture;
 use futures_util::{poll, stream};
 use kvdb_core::{Key, KeyRange, Page, Result, Revision, Scan};
 use kvdb_net::{ByAge, Call};
@@ -16,7 +15,7 @@ use crate::connection::cluster::Cluster;
 use crate::convert::{entry, shown};
 use crate::error::error;
 use crate::keys::range::{Span, start_key};
-use crate::keys::read::{ReadMode, explain};
+use crate::keys::read::{ReadMode, explain, get};
 
 /// The bounds for the number of keys in the first page, which requests one key per kilobyte of page size. Most lists
 /// fit in that page. Other etcd clients request all keys in one call.
@@ -78,25 +77,28 @@ pub(crate) fn page_of(mut response: PbRangeResponse, scan: &Scan, revision: Revi
 }
 
 pub(crate) fn list(cluster: &Arc<Cluster>, range: &KeyRange, scan: &Scan) -> BoxStream<'static, Result<Page>> {
-    let lister = Lister {
-        cluster: Arc::clone(cluster),
-        probe: start_key(range),
-        scan: scan.clone(),
-        left: scan.limit.unwrap_or(usize::MAX),
-        count: None,
-        next: None,
+    let cluster = Arc::clone(cluster);
+    let Some(span) = Span::of(range) else {
+        return Box::pin(stream::once(empty_page(cluster, start_key(range), scan.clone())));
     };
+    let lister = Lister { cluster, scan: scan.clone(), left: scan.limit.unwrap_or(usize::MAX), count: None };
     let keys = (scan.page_bytes / 1_000).clamp(*FIRST.start(), *FIRST.end());
-    let first = Span::of(range).map(|span| lister.ask(span, ReadMode::of(&scan.read), keys));
+    let first = lister.ask(span, ReadMode::of(&scan.read), keys);
     Box::pin(stream::try_unfold(Some((lister, first)), |state| async {
-        let Some((mut lister, first)) = state else { return Ok(None) };
-        let page = lister.next(first).await?;
-        Ok(Some((page, lister.next.is_some().then_some((lister, None)))))
+        let Some((mut lister, asked)) = state else { return Ok(None) };
+        let (page, next) = lister.page(asked.await?).await?;
+        Ok(Some((page, next.map(|next| (lister, next)))))
     }))
 }
 
+/// Returns the page of a range that cannot contain a key. It reads `key` only to get the store's revision.
+async fn empty_page(cluster: Arc<Cluster>, key: Vec<u8>, scan: Scan) -> Result<Page> {
+    let revision = get(&*cluster.client()?, &Key::new(key), &scan.read).await?.revision;
+    Ok(page_of(PbRangeResponse::default(), &scan, revision))
+}
+
 /// A pending page request.
-type Asked = Pin<Box<dyn Future<Output = Result<Reply>> + Send>>;
+type Asked = BoxFuture<'static, Result<Reply>>;
 
 struct Reply {
     response: PbRangeResponse,
@@ -108,24 +110,16 @@ struct Reply {
 
 struct Lister {
     cluster: Arc<Cluster>,
-    /// The key that is read to get the store's revision when the range cannot contain a key.
-    probe: Vec<u8>,
     scan: Scan,
     left: usize,
     /// The number of keys in the whole range, from the first page.
     count: Option<u64>,
-    next: Option<Asked>,
 }
 
 impl Lister {
-    /// Returns the next page, and requests the one after it.
-    async fn next(&mut self, first: Option<Asked>) -> Result<Page> {
-        let asked = match self.next.take().or(first) {
-            Some(asked) => asked.await?,
-            None => return self.nothing().await,
-        };
+    /// Converts a reply to a page, and requests the next page if there is one.
+    async fn page(&mut self, Reply { response, span, asked }: Reply) -> Result<(Page, Option<Asked>)> {
         self.cluster.client()?;
-        let Reply { response, span, asked } = asked;
         let more = response.more && !response.kvs.is_empty() && ByAge::of(&self.scan).is_none();
         let revision = match self.scan.read.at {
             Some(at) => at,
@@ -140,24 +134,15 @@ impl Lister {
         let rest = last.filter(|_| more && self.left > 0).and_then(|last| span.beyond(last, self.scan.reverse));
         // All further pages are read at the same revision.
         self.scan.read.at = Some(revision);
-        if let Some(rest) = rest {
-            let fitting = self.scan.page_bytes.max(1) / (size / rows).max(1);
-            let keys = fitting.clamp(1, asked.saturating_mul(GROWTH));
-            let mut next = self.ask(rest, ReadMode::pinned(revision), keys);
-            // Polling once sends the request. If the reply is already there, it is kept for the next call.
-            self.next = Some(match poll!(&mut next) {
-                std::task::Poll::Ready(response) => Box::pin(std::future::ready(response)),
-                std::task::Poll::Pending => next,
-            });
+        let Some(rest) = rest else { return Ok((page, None)) };
+        let fitting = self.scan.page_bytes.max(1) / (size / rows).max(1);
+        let keys = fitting.clamp(1, asked.saturating_mul(GROWTH));
+        let mut next = self.ask(rest, ReadMode::pinned(revision), keys);
+        // Polling once sends the request. If the reply is already there, it is kept for the next call.
+        if let std::task::Poll::Ready(reply) = poll!(&mut next) {
+            next = Box::pin(std::future::ready(reply));
         }
-        Ok(page)
-    }
-
-    /// Returns the page of a range that cannot contain a key. It only requests the revision.
-    async fn nothing(&mut self) -> Result<Page> {
-        let client = self.cluster.client()?;
-        let revision = crate::keys::read::get(&client, &Key::new(self.probe.clone()), &self.scan.read).await?.revision;
-        Ok(page_of(PbRangeResponse::default(), &self.scan, revision))
+        Ok((page, Some(next)))
     }
 
     /// Requests at most `keys` keys of a span, or fewer if they are much larger than expected.
@@ -170,10 +155,9 @@ impl Lister {
                 let client = cluster.client()?;
                 let options = shape(mode.options(), &scan, Some(asked)).with_range(span.end.clone());
                 let bound = if asked > 1 { bytes } else { usize::MAX };
-                let get = || async {
-                    client.kv().max_decoding_message_size(bound).get(span.key.clone(), Some(options.clone())).await
-                };
-                match client.failover().repeat(get).await {
+                let kv = || client.etcd.kv_client().max_decoding_message_size(bound);
+                let get = || async { kv().get(span.key.clone(), Some(options.clone())).await };
+                match client.router.failover.repeat(get).await {
                     Ok(response) => return Ok(Reply { response: response.0, span, asked }),
                     Err(source) if asked > 1 && is_too_long(&source) => asked = (asked / SHRINK).max(1),
                     Err(source) => {

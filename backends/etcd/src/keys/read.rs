@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use etcd_client::proto::PbRangeResponse;
-use etcd_client::{GetOptions, WatchOptions};
+use etcd_client::{GetOptions, GetResponse, WatchOptions};
 use kvdb_core::{Consistency, Error, ErrorKind, Fetched, Key, Read, Result, Revision};
 use kvdb_net::{Call, compacted, future_revision};
 
@@ -49,18 +49,15 @@ pub(crate) async fn get(client: &Client, key: &Key, read: &Read) -> Result<Fetch
     let mut mode = ReadMode::of(read);
     loop {
         let get = || async move { client.kv_unbounded().get(key.as_bytes(), Some(mode.options())).await };
-        match client.failover().read(get).await {
-            Ok(response) => {
-                let response = response.0;
+        let failed = match client.router.failover.read(get).await {
+            Ok(GetResponse(response)) => {
                 let revision = read.at.map_or_else(|| shown(response.header.as_ref()), Ok)?;
                 return Ok(Fetched { entry: response.kvs.into_iter().next().map(entry), revision });
             }
-            Err(source) => {
-                let failed = error(Call::Read, source);
-                if !mode.freshen(&failed) {
-                    return Err(explain(client, key.as_bytes().to_vec(), read.at, failed).await);
-                }
-            }
+            Err(source) => error(Call::Read, source),
+        };
+        if !mode.freshen(&failed) {
+            return Err(explain(client, key.as_bytes().to_vec(), read.at, failed).await);
         }
     }
 }
@@ -72,12 +69,12 @@ pub(crate) async fn present(client: &Client, key: Vec<u8>) -> Result<Revision> {
 
 pub(crate) async fn range(client: &Client, key: &[u8], options: GetOptions) -> Result<PbRangeResponse> {
     let get = || async { client.kv_unbounded().get(key, Some(options.clone())).await };
-    Ok(client.failover().repeat(get).await.map_err(|source| error(Call::Read, source))?.0)
+    Ok(client.router.failover.repeat(get).await.map_err(|source| error(Call::Read, source))?.0)
 }
 
 /// Returns the current member's revision. This needs no key permissions.
 pub(crate) async fn at_member(client: &Client) -> Result<Revision> {
-    let status = client.maintenance().status().await.map_err(|source| error(Call::Read, source))?.0;
+    let status = client.etcd.maintenance_client().status().await.map_err(|source| error(Call::Read, source))?.0;
     shown(status.header.as_ref())
 }
 
@@ -90,10 +87,7 @@ pub(crate) async fn explain(client: &Client, key: Vec<u8>, at: Option<Revision>,
             (Ok(current), None) => future_revision(current),
             (Err(error), _) => error,
         },
-        ErrorKind::Compacted { .. } => match oldest(client, key).await {
-            Ok(oldest) => compacted(oldest),
-            Err(error) => error,
-        },
+        ErrorKind::Compacted { .. } => oldest(client, key).await.map_or_else(|error| error, compacted),
         _ => failed,
     }
 }
@@ -102,7 +96,7 @@ pub(crate) async fn explain(client: &Client, key: Vec<u8>, at: Option<Revision>,
 async fn oldest(client: &Client, key: Vec<u8>) -> Result<Revision> {
     let response = async {
         let options = WatchOptions::new().with_start_revision(1);
-        let mut stream = client.watch().watch(key, Some(options)).await?;
+        let mut stream = client.etcd.watch_client().watch(key, Some(options)).await?;
         while let Some(response) = stream.message().await? {
             if response.0.canceled && response.0.compact_revision != 0 {
                 return Ok(Some(revision(response.0.compact_revision)));

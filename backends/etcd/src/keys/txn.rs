@@ -2,8 +2,9 @@
 
 use etcd_client::proto::{PbRangeResponse, PbTxnOpResponse, PbTxnResponse};
 use etcd_client::{Compare, CompareOp, GetOptions, Txn, TxnOp};
+use kvdb_core::backend::check_txn;
 use kvdb_core::{
-    Comparison, Error, ErrorKind, Guard, KeyRange, LeaseId, NativeCompare, NativeOp, NativeReply, NativeResult,
+    Comparison, Error, ErrorKind, Guard, KeyRange, LeaseId, Limits, NativeCompare, NativeOp, NativeReply, NativeResult,
     NativeSubject, NativeTxn, Op, Result, Revision,
 };
 use kvdb_net::Call;
@@ -19,8 +20,9 @@ use crate::keys::range::Span;
 /// accepts fewer than 100.
 const DEPTH: usize = 32;
 
-/// Runs a transaction. The caller must have checked its size limits.
-pub(crate) async fn run(client: &Client, txn: &NativeTxn) -> Result<NativeReply> {
+/// Checks and runs a transaction.
+pub(crate) async fn run(client: &Client, txn: &NativeTxn, limits: &Limits) -> Result<NativeReply> {
+    check(txn, limits)?;
     let call = if writes(txn) { Call::Write } else { Call::Read };
     let mut request = lower(txn)?;
     // As in a batch, a read makes etcd wait until the member is up to date.
@@ -32,24 +34,40 @@ pub(crate) async fn run(client: &Client, txn: &NativeTxn) -> Result<NativeReply>
     let send = |request| async { client.kv_unbounded().txn(request).await };
     let only_gets = txn.then.iter().chain(&txn.otherwise).all(|op| matches!(op, NativeOp::Get { .. }));
     // Boxed, because it is large and writes do not need it.
-    let response =
-        if only_gets { Box::pin(client.failover().read(|| send(request.clone()))).await } else { send(request).await };
+    let response = if only_gets {
+        Box::pin(client.router.failover.read(|| send(request.clone()))).await
+    } else {
+        send(request).await
+    };
     let response = response.map_err(|source| error(call, source))?.0;
     let certain = |error| if call == Call::Write { unsure(error) } else { error };
     let revision = shown(response.header.as_ref()).map_err(certain)?;
     reply(txn, response, revision).ok_or_else(|| certain(mismatched()))
 }
 
+/// Checks a transaction against the store's limits.
+///
 /// # Errors
-/// Returns `InvalidArgument` if the nesting is too deep. Call this before any other function that recurses into `txn`.
-pub(crate) fn check_depth(txn: &NativeTxn) -> Result<()> {
-    fn deeper(txn: &NativeTxn, left: usize) -> bool {
-        left == 0 || nested(txn).any(|txn| deeper(txn, left - 1))
-    }
-    if deeper(txn, DEPTH) {
+/// Returns `InvalidArgument` if the nesting is too deep or writes overlap, and `TooLarge` if the transaction exceeds etcd's
+/// request size limit.
+fn check(txn: &NativeTxn, limits: &Limits) -> Result<()> {
+    // This comes first, because the other checks recurse into `txn`.
+    if is_deeper(txn, DEPTH) {
         return Err(Error::invalid(format!("transactions may be nested at most {DEPTH} deep")));
     }
+    check_txn(txn, limits)?;
+    check_once(txn)?;
+    let size = size(txn);
+    let limit = limits.batch_bytes;
+    if size > limit {
+        let message = format!("the transaction has {size} bytes of keys and values, the store takes {limit}");
+        return Err(Error::new(ErrorKind::TooLarge { limit }, message));
+    }
     Ok(())
+}
+
+fn is_deeper(txn: &NativeTxn, depth: usize) -> bool {
+    depth == 0 || nested(txn).any(|txn| is_deeper(txn, depth - 1))
 }
 
 /// Rejects a transaction in which sibling nested transactions could write the same key. etcd rejects two such puts, but
@@ -57,7 +75,7 @@ pub(crate) fn check_depth(txn: &NativeTxn) -> Result<()> {
 ///
 /// # Errors
 /// Returns `InvalidArgument` if the writes overlap.
-pub(crate) fn check_once(txn: &NativeTxn) -> Result<()> {
+fn check_once(txn: &NativeTxn) -> Result<()> {
     for branch in [&txn.then, &txn.otherwise] {
         if !branch.iter().any(|op| matches!(op, NativeOp::Txn(_))) {
             continue;
@@ -87,7 +105,7 @@ fn spans_written(op: &NativeOp, spans: &mut Vec<Span>) {
 }
 
 /// Returns the bytes of all keys and values in a transaction, both branches included.
-pub(crate) fn size(txn: &NativeTxn) -> usize {
+fn size(txn: &NativeTxn) -> usize {
     let range = |range: &KeyRange| Span::of(range).map_or(0, |span| span.key.len() + span.end.len());
     let compares = txn.compares.iter().map(|compare| {
         range(&compare.range) + if let NativeSubject::Value(value) = &compare.subject { value.len() } else { 0 }
@@ -258,15 +276,4 @@ fn result(
         }
         _ => return None,
     })
-}
-
-/// # Errors
-/// Returns `TooLarge` if the transaction exceeds etcd's request size limit.
-pub(crate) fn check_size(txn: &NativeTxn, limit: usize) -> Result<()> {
-    let size = size(txn);
-    if size > limit {
-        let message = format!("the transaction has {size} bytes of keys and values, the store takes {limit}");
-        return Err(Error::new(ErrorKind::TooLarge { limit }, message));
-    }
-    Ok(())
 }

@@ -85,7 +85,7 @@ impl Lineage {
 /// Makes the members apply an entry, because one that has caught up by snapshot reports an old term until it does. Revoking the
 /// lease 0, which never exists, goes through Raft but changes nothing.
 async fn refresh_term(client: &Client) -> Result<()> {
-    match client.lease().revoke(0).await.map_err(|source| error(Call::Read, source)) {
+    match client.etcd.lease_client().revoke(0).await.map_err(|source| error(Call::Read, source)) {
         Err(error) if error.is_transient() => Err(error),
         _ => Ok(()),
     }

@@ -129,7 +129,7 @@ async fn create(client: &Client, spec: &WatchSpec, span: Span) -> Result<(WatchS
         // only every 100 ms to one that starts in the past.
         options = options.with_start_revision(number(after).saturating_add(1));
     }
-    let mut watch = client.watch().max_decoding_message_size(usize::MAX);
+    let mut watch = client.etcd.watch_client().max_decoding_message_size(usize::MAX);
     let mut stream = watch.watch(span.key, Some(options)).await.map_err(broken)?;
     let created = stream.message().await.map_err(broken)?.ok_or_else(ended)?.0;
     if created.canceled {

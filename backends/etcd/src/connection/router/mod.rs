@@ -74,6 +74,7 @@ pub(crate) fn require_leader(request: &mut Request<Body>) {
 pub(crate) struct Router {
     members: Arc<ArcSwap<Pool<Member>>>,
     options: Arc<ConnectionOptions>,
+    /// Retries calls that are stuck on an unhealthy member.
     pub(crate) failover: Arc<Failover>,
     one_store: Arc<OneStore<ClusterId>>,
     /// How long a call waits for lookups before it fails. Its retry then also dials the members that have failed.
@@ -114,6 +115,7 @@ impl Router {
         Self { lookup_patience: Duration::MAX, ..self }
     }
 
+    /// Returns the endpoints that calls go to, with scheme and port.
     pub(crate) fn endpoints(&self) -> Vec<String> {
         self.members.load().servers().iter().map(|member| member.endpoint.to_string()).collect()
     }
