@@ -16,8 +16,7 @@
 //! `on_fatal` callbacks run on the store's runtime. Calling a [`Store`] method from a callback blocks one of that
 //! runtime's threads, so hand such work to your own thread.
 
-use std::fmt;
-use std::future::Future;
+use std::mem::DropGuard;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
@@ -50,7 +49,8 @@ const WORKERS: usize = 2;
 /// kv.close()?;
 /// # Ok::<(), kvdb::Error>(())
 /// ```
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("{handle:?}")]
 pub struct Store {
     handle: Handle,
     runtime: Arc<Owner>,
@@ -67,9 +67,10 @@ struct Owner {
 
 impl Drop for Owner {
     fn drop(&mut self) {
-        let (kv, (released, waiting)) = (self.handle.clone(), mpsc::sync_channel(1));
-        if let Some(runtime) = self.threads.0.as_ref().filter(|_| !kv.engine().is_closed()) {
-            runtime.spawn(async move {
+        let kv = self.handle.clone();
+        if !kv.engine().is_closed() {
+            let (released, waiting) = mpsc::sync_channel(1);
+            self.threads.0.spawn(async move {
                 kvdb_core::internal::release_locks(&kv).await;
                 released.send(())
             });
@@ -80,31 +81,24 @@ impl Drop for Owner {
 }
 
 /// The threads of the runtime. They are dropped without waiting, so that a drop inside of async code does not panic.
-struct Threads(Option<Runtime>);
-
-impl Drop for Threads {
-    fn drop(&mut self) {
-        if let Some(runtime) = self.0.take() {
-            runtime.shutdown_background();
-        }
-    }
-}
+struct Threads(DropGuard<Runtime, fn(Runtime)>);
 
 impl Threads {
     fn start() -> Result<Self> {
         let runtime =
             Builder::new_multi_thread().worker_threads(WORKERS).thread_name("kvdb-blocking").enable_all().build();
-        runtime.map(|runtime| Self(Some(runtime))).map_err(no_threads)
+        Ok(Self(DropGuard::new(runtime.map_err(no_threads)?, Runtime::shutdown_background)))
     }
 
     fn wait<T: Send + 'static>(&self, future: impl Future<Output = Result<T>> + Send + 'static) -> Result<T> {
         let (result, waiting) = mpsc::sync_channel(1);
-        let runtime = self.0.as_ref().ok_or_else(gone)?;
-        runtime.spawn(async move {
+        self.0.spawn(async move {
             // The caller waits below until this is sent.
             let _ = result.send(future.await);
         });
-        waiting.recv().map_err(|_| gone())?
+        waiting
+            .recv()
+            .map_err(|_| Error::new(ErrorKind::Internal, "the call ended without a result; please report this"))?
     }
 
     /// Runs a future that may block. It gets a new thread, because the workers renew leases, and because `block_on` panics
@@ -113,7 +107,7 @@ impl Threads {
         &self,
         future: impl Future<Output = Result<T>> + Send + 'static,
     ) -> Result<T> {
-        let runtime = self.0.as_ref().ok_or_else(gone)?.handle().clone();
+        let runtime = self.0.handle().clone();
         let future = Box::pin(future);
         let thread = std::thread::Builder::new().name("kvdb-wait".to_owned()).spawn(move || runtime.block_on(future));
         thread.map_err(no_threads)?.join().unwrap_or_else(|panic| {
@@ -122,10 +116,6 @@ impl Threads {
             Err(Error::new(ErrorKind::Internal, message))
         })
     }
-}
-
-fn gone() -> Error {
-    Error::new(ErrorKind::Internal, "the call ended without a result; please report this")
 }
 
 fn no_threads(source: std::io::Error) -> Error {
@@ -355,12 +345,6 @@ impl Store {
     /// be revoked, returns one of the [common errors](crate::Kvdb#errors), but the handle is still closed.
     pub fn close(&self) -> Result<()> {
         self.call(|kv| async move { kv.close().await })
-    }
-}
-
-impl fmt::Debug for Store {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.handle.fmt(f)
     }
 }
 

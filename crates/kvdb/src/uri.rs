@@ -20,7 +20,8 @@ use crate::{linked, uri_hints, uri_typos};
 /// assert_eq!(uri.set("timeout", "3s").reveal(), "mem:cache?domain=app&timeout=3s");
 /// # Ok::<(), kvdb::Error>(())
 /// ```
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("StoreUri({})", self)]
 pub struct StoreUri {
     /// The name of the backend that the URI uses, or one of its further schemes, in lower case.
     scheme: String,
@@ -364,13 +365,7 @@ impl fmt::Display for StoreUri {
     }
 }
 
-impl fmt::Debug for StoreUri {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "StoreUri({self})")
-    }
-}
-
-fn invalid(message: impl Into<std::borrow::Cow<'static, str>>) -> Error {
+pub(crate) fn invalid(message: impl Into<std::borrow::Cow<'static, str>>) -> Error {
     Error::new(ErrorKind::InvalidConfig, message)
 }
 

@@ -3,9 +3,9 @@
 
 use kvdb_core::options::is_common;
 use kvdb_core::registry::Conventions;
-use kvdb_core::{Error, ErrorKind, Result, key_text};
+use kvdb_core::{Result, key_text};
 
-use crate::uri::{decode, encode_namespace};
+use crate::uri::{decode, encode_namespace, invalid};
 
 /// Returns whether a character in a domain usually belongs to the file or script around the URI, or to a list of URIs.
 pub(crate) fn is_stray(char: char) -> bool {
@@ -49,8 +49,4 @@ pub(crate) fn check_name(name: &str, conventions: &Conventions) -> Result<()> {
 /// Returns the NAME of each `&NAME=` or `?NAME=`.
 fn misplaced_options(text: &str) -> impl Iterator<Item = &str> {
     text.split(['&', '?']).skip(1).filter_map(|pair| Some(pair.split_once('=')?.0)).filter(|name| !name.is_empty())
-}
-
-fn invalid(message: String) -> Error {
-    Error::new(ErrorKind::InvalidConfig, message)
 }

@@ -88,6 +88,7 @@ fn open_private(path: &Path) -> io::Result<File> {
     #[cfg(unix)]
     std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
     let file = options.open(path)?;
+    #[cfg(unix)]
     make_private(&file)?;
     Ok(file)
 }
@@ -114,11 +115,6 @@ fn make_private(file: &File) -> io::Result<()> {
     let found = file.metadata()?;
     let is_private = found.permissions().mode() & 0o077 == 0;
     if found.is_file() && !is_private { file.set_permissions(Permissions::from_mode(0o600)) } else { Ok(()) }
-}
-
-#[cfg(not(unix))]
-fn make_private(_: &File) -> io::Result<()> {
-    Ok(())
 }
 
 impl Sink {

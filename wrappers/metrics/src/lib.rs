@@ -15,6 +15,7 @@ mod descriptions;
 mod recipes;
 
 use std::any::Any;
+use std::mem::DropGuard;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -91,22 +92,12 @@ impl Interceptor for Metrics {
 
     fn opened(&self, call: &Call<'_>) -> Option<Attachment> {
         let name = if call.operation == Operation::Lock { "kvdb_held_locks" } else { "kvdb_open_watches" };
-        Some(Box::new(Counted::new(gauge!(name, "store" => self.store))))
+        Some(counted(gauge!(name, "store" => self.store)))
     }
 }
 
-/// Increments a gauge on creation, and decrements it on drop.
-struct Counted(Gauge);
-
-impl Counted {
-    fn new(gauge: Gauge) -> Self {
-        gauge.increment(1.0);
-        Self(gauge)
-    }
-}
-
-impl Drop for Counted {
-    fn drop(&mut self) {
-        self.0.decrement(1.0);
-    }
+/// Increments a gauge, and decrements it when the result is dropped.
+fn counted(gauge: Gauge) -> Attachment {
+    gauge.increment(1.0);
+    Box::new(DropGuard::new(gauge, |gauge| gauge.decrement(1.0)))
 }

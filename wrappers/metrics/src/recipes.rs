@@ -6,7 +6,7 @@ use kvdb_core::internal::{Monitor, Report};
 use kvdb_core::wrapper::Attachment;
 use metrics::{Label, counter, gauge, histogram};
 
-use crate::Counted;
+use crate::counted;
 
 const ONCE_OUTCOMES: &[&str] = &["finished", "failed", "lost"];
 const QUEUE_OUTCOMES: &[&str] = &["finished", "failed", "lost", "dead", "given_back", "snoozed"];
@@ -63,13 +63,13 @@ impl Monitor for RecipeMetrics {
                 // A standby exports a zero.
                 gauge!("kvdb_leader", labels).increment(0);
             }
-            Report::Leads => return Some(Box::new(Counted::new(gauge!("kvdb_leader", labels)))),
+            Report::Leads => return Some(counted(gauge!("kvdb_leader", labels))),
             Report::Joins(count) => {
                 self.start_counters(name, "shards");
                 gauge!("kvdb_shards", labels.clone()).set(count);
                 gauge!("kvdb_owned_shards", labels).increment(0);
             }
-            Report::OwnsShard => return Some(Box::new(Counted::new(gauge!("kvdb_owned_shards", labels)))),
+            Report::OwnsShard => return Some(counted(gauge!("kvdb_owned_shards", labels))),
             Report::Works(recipe) => self.start_counters(name, recipe),
             Report::Failed(recipe) => counter!("kvdb_work_failures_total", with(labels, "recipe", recipe)).increment(1),
             Report::Lost(recipe) => counter!("kvdb_losses_total", with(labels, "recipe", recipe)).increment(1),
@@ -83,7 +83,7 @@ impl Monitor for RecipeMetrics {
                 gauge!("kvdb_job_due_timestamp_seconds", labels).set(at.map_or(f64::INFINITY, |at| at.as_secs_f64()));
             }
             Report::UnusableValue => {
-                return Some(Box::new(Counted::new(gauge!("kvdb_unusable_values", "store" => self.store))));
+                return Some(counted(gauge!("kvdb_unusable_values", "store" => self.store)));
             }
             Report::Succeeded(at) => {
                 gauge!("kvdb_job_last_success_timestamp_seconds", labels).set(at.duration_since(UNIX_EPOCH).ok()?);

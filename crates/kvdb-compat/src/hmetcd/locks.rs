@@ -1,3 +1,4 @@
+use std::mem::DropGuard;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
@@ -83,7 +84,10 @@ impl Kvi {
             let message = "this handle holds the lock or waits for it already; unlock it first";
             return Err(Error::new(ErrorKind::LockHeld, message).with_operation(Operation::Lock).with_key(name));
         }
-        let waiting = Waiting(&self.inner);
+        // If this call stops waiting without the lock, the handle must be able to try again.
+        let _waiting = DropGuard::new(&self.inner, |inner| {
+            inner.exchange(|state| matches!(state, DistLock::Waiting), DistLock::Free);
+        });
         let kv = &self.inner.kv;
         // The Go package uses etcd's `concurrency` lock. Released versions of `Kvi::over` take that lock regardless of
         // the handle's layout, while `open` uses the configured layout. To exclude both, we must take both locks.
@@ -114,7 +118,7 @@ impl Kvi {
             }
             guards.push(own);
         }
-        waiting.0.exchange(|_| true, DistLock::Held(guards));
+        self.inner.exchange(|_| true, DistLock::Held(guards));
         Ok(())
     }
 }
@@ -124,14 +128,5 @@ impl Inner {
     fn exchange(&self, from: impl FnOnce(&DistLock) -> bool, next: DistLock) -> Option<DistLock> {
         let mut state = self.lock.lock();
         from(&state).then(|| std::mem::replace(&mut *state, next))
-    }
-}
-
-/// A guard that resets the state to `Free` if a call stops waiting without the lock, so the handle can retry.
-struct Waiting<'a>(&'a Inner);
-
-impl Drop for Waiting<'_> {
-    fn drop(&mut self) {
-        self.0.exchange(|state| matches!(state, DistLock::Waiting), DistLock::Free);
     }
 }

@@ -1,6 +1,5 @@
 use kvdb::recipes::TempKey;
 use kvdb::{Kvdb, Result};
-use parking_lot::MutexGuard;
 
 use super::Kvi;
 use super::kvi::Inner;
@@ -29,11 +28,11 @@ impl Kvi {
     /// If the future is dropped, nothing is left.
     pub async fn temp_key(&self, key: &str) -> Result<()> {
         let key = &*self.inner.kv.info().stored_name(key);
-        if is_kept(&self.inner.temp_keys(), key) {
+        if is_kept(&self.inner.temp_keys.lock(), key) {
             return Ok(());
         }
         let kept = TempKey::new(&self.inner.kv, key).await?;
-        let mut temp_keys = self.inner.temp_keys();
+        let mut temp_keys = self.inner.temp_keys.lock();
         // Two calls for the same key may get here. Two `TempKey`s would overwrite each other forever.
         if !is_kept(&temp_keys, key) {
             temp_keys.push(kept);
@@ -47,17 +46,13 @@ impl Inner {
     pub(super) async fn give_up(&self, key: &str) -> Result<()> {
         let key = self.kv.info().stored_name(key);
         let kept = {
-            let mut temp_keys = self.temp_keys();
+            let mut temp_keys = self.temp_keys.lock();
             temp_keys.iter().position(|kept| kept.key() == key).map(|place| temp_keys.swap_remove(place))
         };
         match kept {
             Some(kept) => kept.close().await,
             None => Ok(()),
         }
-    }
-
-    fn temp_keys(&self) -> MutexGuard<'_, Vec<TempKey>> {
-        self.temp_keys.lock()
     }
 }
 

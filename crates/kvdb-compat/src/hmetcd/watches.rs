@@ -109,32 +109,25 @@ impl Kvi {
         let end_on_delete = self.inner.settings.end_on_delete;
         let failed = Arc::<OnceLock<ErrorKind>>::default();
         let failure = Arc::clone(&failed);
-        // Only `call_back` gets this error. It ends the watch.
-        let over = || Err(Error::new(ErrorKind::WatchStopped, ""));
+        // Passes a change to `cb`, and returns whether the watch continues.
+        let mut deliver = move |pair: KvPair| -> Result<bool> {
+            if matches!(pair.action, KvAction::Delete | KvAction::Expire) {
+                return Ok((op != KVC_KEYCHANGE_DELETE || cb(&pair.key, "", op, &userdata)) && !end_on_delete);
+            }
+            // A watch for the deletion does not need the values, so they can be any bytes.
+            Ok(op != KVC_KEYCHANGE_PUT || cb(&pair.key, &text(&pair.key, &pair.value)?, op, &userdata))
+        };
         let mut is_over = false;
         let watch = call_back(watch, move |change| {
-            let change = change.and_then(|pair| {
-                let deleted = matches!(pair.action, KvAction::Delete | KvAction::Expire);
-                // A watch for the deletion does not need the values, so they can be any bytes.
-                let has_value = !deleted && op == KVC_KEYCHANGE_PUT;
-                let value = if has_value { text(&pair.key, &pair.value)? } else { String::new() };
-                Ok((pair.key, value, deleted))
-            });
-            match change {
-                Ok((key, value, deleted)) => {
-                    let what = if deleted { KVC_KEYCHANGE_DELETE } else { KVC_KEYCHANGE_PUT };
-                    let goes_on = what != op || cb(&key, &value, what, &userdata);
-                    is_over = !goes_on || deleted && end_on_delete;
-                    if is_over { over() } else { Ok(()) }
-                }
-                Err(error) => {
-                    if !is_over {
-                        // Only the first error is kept. The last call follows it and only reports the end of the watch.
-                        let _ = failure.set(error.kind().clone());
-                    }
-                    over()
-                }
+            match change.and_then(&mut deliver) {
+                Ok(true) => return Ok(()),
+                Ok(false) => is_over = true,
+                // Only the first error is kept. The last call follows it and only reports the end of the watch.
+                Err(error) if !is_over => drop(failure.set(error.kind().clone())),
+                Err(_) => {}
             }
+            // Only `call_back` gets this error. It ends the watch.
+            Err(Error::new(ErrorKind::WatchStopped, ""))
         })?;
         self.inner.keep(&watch);
         Ok(WatchCBHandle { watch, failed })

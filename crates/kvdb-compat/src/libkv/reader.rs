@@ -1,6 +1,6 @@
 //! Converts a watch to that of the Go package: the current state first, then every change with its data.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
 use futures_util::stream;
 use kvdb::prelude::{Bytes, Handle, OnGap, Result, Revision, Watch};
@@ -19,8 +19,6 @@ struct Reader {
     init: Option<Vec<KVPair>>,
     /// The whole tree after the last change, for events that contain it.
     present: BTreeMap<String, KVPair>,
-    queue: VecDeque<Event>,
-    ended: bool,
 }
 
 /// Returns the events of `watched`: with the current state first, or after an index.
@@ -30,7 +28,14 @@ pub(super) async fn events(kv: &Handle, watched: Watched, after: Revision) -> Re
         after => Reader::resumed(kv.clone(), watched, after).await?,
     };
     // The reader is boxed, because the stream contains it several times.
-    let events = stream::unfold(Box::new(reader), |mut reader| async { Some((reader.next().await?, reader)) });
+    let events = stream::unfold(Some(Box::new(reader)), |reader| async {
+        let mut reader = reader?;
+        match reader.next().await {
+            Ok(event) => Some((event?, Some(reader))),
+            // An error is the last event.
+            Err(error) => Some((Event::of_error(&reader.watched.key, &error), None)),
+        }
+    });
     Ok(Events::new(Box::pin(events)))
 }
 
@@ -44,7 +49,7 @@ impl Reader {
         let begun = async {
             // If the store can't read past revisions, the watch only succeeds when nothing has changed, so the current
             // state is also the state at `after`.
-            let present = if watched.is_whole() { watched.tree(&kv, after).await? } else { Vec::new() };
+            let present = if watched.whole { watched.tree(&kv, after).await? } else { Vec::new() };
             Ok((present, watched.watch(&kv).after(after).on_gap(OnGap::Fail).await?))
         };
         match begun.await {
@@ -60,69 +65,61 @@ impl Reader {
     }
 
     fn new(kv: Handle, watched: Watched, watch: Watch, resumed: bool) -> Self {
-        let (init, present, queue) = (Some(Vec::new()), BTreeMap::new(), VecDeque::new());
-        Self { kv, watched, watch, resumed, init, present, queue, ended: false }
+        Self { kv, watched, watch, resumed, init: Some(Vec::new()), present: BTreeMap::new() }
     }
 
-    async fn next(&mut self) -> Option<Event> {
-        loop {
-            if let Some(event) = self.queue.pop_front() {
-                return Some(event);
-            }
-            if self.ended {
-                return None;
-            }
-            match self.watch.next().await {
-                Some(Ok(change)) => self.follow(change),
-                Some(Err(error)) if self.resumed && is_gap(&error) => {
-                    match Self::whole(self.kv.clone(), self.watched.clone()).await {
-                        Ok(again) => *self = again,
-                        Err(error) => self.fail(&error),
+    /// Returns the next event, or `None` if the watch has ended.
+    async fn next(&mut self) -> Result<Option<Event>> {
+        while let Some(change) = self.watch.next().await {
+            match change {
+                Err(error) if self.resumed && is_gap(&error) => {
+                    *self = Self::whole(self.kv.clone(), self.watched.clone()).await?;
+                }
+                change => {
+                    if let Some(event) = self.follow(change?) {
+                        return Ok(Some(event));
                     }
                 }
-                Some(Err(error)) => self.fail(&error),
-                None => self.ended = true,
             }
         }
+        Ok(None)
     }
 
-    fn fail(&mut self, error: &Error) {
-        self.queue.push_back(Event::of_error(self.watched.key(), error));
-        self.ended = true;
-    }
-
-    fn follow(&mut self, change: kvdb::Event) {
+    /// Applies a change, and returns its event if it has one.
+    fn follow(&mut self, change: kvdb::Event) -> Option<Event> {
         match change {
             kvdb::Event::Put(pair) if self.watched.covers(&pair.key) => {
                 let pair = KVPair::from(pair);
-                if self.watched.is_whole() {
+                if self.watched.whole {
                     self.present.insert(pair.key.clone(), pair.clone());
                 }
-                match &mut self.init {
-                    Some(init) => init.push(pair),
-                    None => self.push(Action::Update, pair),
-                }
+                let Some(init) = &mut self.init else { return Some(self.event(Action::Update, pair)) };
+                init.push(pair);
+                None
             }
             kvdb::Event::Delete(pair) if self.watched.covers(&pair.key) => {
                 let last_index = pair.modified_index.get();
                 self.present.remove(&pair.key);
-                self.push(Action::Delete, KVPair { key: pair.key, value: Bytes::new(), last_index });
+                Some(self.event(Action::Delete, KVPair { key: pair.key, value: Bytes::new(), last_index }))
             }
             kvdb::Event::Synced(revision) => {
-                if let Some(data) = self.init.take() {
-                    let (action, key) = (Action::Init, self.watched.key().to_owned());
-                    self.queue.push_back(Event { action, key, modified_index: revision.get(), data });
-                }
+                let data = self.init.take()?;
+                Some(Event {
+                    action: Action::Init,
+                    key: self.watched.key.clone(),
+                    modified_index: revision.get(),
+                    data,
+                })
             }
-            _ => {}
+            _ => None,
         }
     }
 
-    /// Adds the event of a change to the queue.
-    fn push(&mut self, action: Action, pair: KVPair) {
-        let (key, modified_index) = (pair.key.clone(), pair.last_index);
-        let data = if self.watched.is_whole() { self.present.values().cloned().collect() } else { vec![pair] };
-        self.queue.push_back(Event { action, key, modified_index, data });
+    fn event(&self, action: Action, pair: KVPair) -> Event {
+        let key = pair.key.clone();
+        let modified_index = pair.last_index;
+        let data = if self.watched.whole { self.present.values().cloned().collect() } else { vec![pair] };
+        Event { action, key, modified_index, data }
     }
 }
 

@@ -14,7 +14,7 @@ pub(super) fn directory_of(name: &str) -> Cow<'_, str> {
 /// The watched keys.
 #[derive(Clone, Debug)]
 pub(super) struct Watched {
-    key: String,
+    pub(super) key: String,
     /// The prefix of the keys below `key`.
     directory: String,
     /// The exclusive upper bound of the keys below `key`.
@@ -22,7 +22,7 @@ pub(super) struct Watched {
     /// Whether the keys below `key` are watched.
     below: bool,
     /// Whether every event contains all watched keys.
-    whole: bool,
+    pub(super) whole: bool,
 }
 
 impl Watched {
@@ -41,14 +41,6 @@ impl Watched {
         // In byte order, `0` follows `/`.
         let end = format!("{}0", directory.strip_suffix('/').unwrap_or_default());
         Self { key: key.to_owned(), directory, end, below, whole }
-    }
-
-    pub(super) fn key(&self) -> &str {
-        &self.key
-    }
-
-    pub(super) const fn is_whole(&self) -> bool {
-        self.whole
     }
 
     /// Returns whether a key is below the watched directory.
