@@ -22,20 +22,23 @@ const FIRST_ANSWER: Duration = Duration::from_secs(1);
 /// How long calls wait for the other answers after the first one, unless that was slow too.
 const OTHER_ANSWERS: Duration = Duration::from_millis(300);
 
-/// The same once most endpoints have agreed with the chosen server. No other store can then have such a majority.
+/// Replaces [`OTHER_ANSWERS`] once a majority of the endpoints agrees with the chosen server, because no other store can
+/// then have a majority.
 const MINORITY_ANSWERS: Duration = Duration::from_millis(30);
 
 /// How long a survey waits in the background. A late answer that disagrees stops the calls that follow it.
 const LAST_ANSWER: Duration = Duration::from_secs(10);
 
-/// The pause between surveys while the endpoints disagree. While an endpoint is silent, the pause doubles up to the second value.
+/// The pause between surveys while the endpoints disagree.
 const REPEAT: Duration = Duration::from_secs(1);
+
+/// While an endpoint is silent, the pause between surveys doubles up to this limit.
 const SLOWEST_REPEAT: Duration = Duration::from_secs(16);
 
 /// Calls can return to a server for this long without a new survey, so that hedged calls don't start one each.
 const RECENT: Duration = Duration::from_secs(5);
 
-/// What a server says about the store that it belongs to.
+/// Identifies the store that a server belongs to.
 pub trait Identity: fmt::Display + Clone + Send + Sync + 'static {
     /// Returns whether two servers that give these answers at the same time belong to different stores.
     fn contradicts(&self, other: &Self) -> bool;

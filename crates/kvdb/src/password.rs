@@ -2,10 +2,10 @@
 
 use kvdb_core::{Options, Result, Secret};
 
-/// The environment variable with the password of a user without one.
+/// The environment variable that supplies the password if the options name a user but no password.
 const VARIABLE: &str = "KVDB_PASSWORD";
 
-/// Sets the password from `password_file`. Without that option, a user without a password gets that of `KVDB_PASSWORD`.
+/// Sets the password from `password_file`. If there is a user but still no password, reads `KVDB_PASSWORD`.
 ///
 /// # Errors
 /// `InvalidConfig` if the file cannot be read, or if there is a password, too.

@@ -36,7 +36,7 @@ const INTERVAL_MAX: Duration = Duration::from_hours(24);
 #[derive(derive_more::Debug)]
 pub(crate) struct Watches {
     cluster: Arc<Cluster>,
-    /// It holds values, which may be secret.
+    /// Lineages contain values, which may be secret.
     #[debug(skip)]
     broken: Broken,
     turns: Turns,

@@ -21,7 +21,7 @@ const WATCHES: usize = 64;
 /// An open connection. Each call uses a clone of the sender.
 #[derive(Debug)]
 pub(crate) struct Connection {
-    /// Tells this connection from all others.
+    /// A random number that identifies this connection.
     pub(super) number: u64,
     pub(crate) sender: SendRequest<Body>,
     pub(crate) address: SocketAddr,
