@@ -15,7 +15,7 @@ pub(crate) struct Sorted<'a> {
     end: Option<String>,
     /// The last key that was returned. A new list starts after it.
     after: Option<String>,
-    /// If their `at` is `None`, each restarted list reads the latest state.
+    /// If `options.at` is `None`, each restarted list reads the latest state.
     options: ListOptions,
     pages: Option<Pages>,
     queue: VecDeque<KvPair>,

@@ -47,7 +47,7 @@ pub struct LockManager {
     kv: Handle,
     root: String,
     options: LockOptions,
-    reservations: Arc<Reservations>,
+    used_names: Arc<UsedNames>,
 }
 
 impl LockManager {
@@ -68,7 +68,7 @@ impl LockManager {
             requeue = Some(Requeue::UnlessFailingFast)
         );
         kv.engine().check_lock(&format!("{root}/name"), options.clone())?;
-        Ok(Self { kv: kv.clone(), root: root.to_owned(), options, reservations: Arc::default() })
+        Ok(Self { kv: kv.clone(), root: root.to_owned(), options, used_names: Arc::default() })
     }
 
     /// Creates a [`ManagedLock`] with the given name, without acquiring it or contacting the store.
@@ -80,27 +80,27 @@ impl LockManager {
 
 /// The names that the lock objects of one manager hold or wait for.
 #[derive(Debug, Default)]
-struct Reservations(Mutex<HashMap<String, Weak<Reservation>>>);
+struct UsedNames(Mutex<HashMap<String, Weak<NameUse>>>);
 
 /// Exists while a `ManagedLock` is holding or waiting for a name. It refers to the guard once the lock has been acquired.
 #[derive(Debug, Default)]
-struct Reservation(OnceLock<Weak<LockGuard>>);
+struct NameUse(OnceLock<Weak<LockGuard>>);
 
-impl Reservations {
-    /// Reserves a name. Returns `None` if another lock object holds it or waits for it.
-    fn reserve(&self, name: &str) -> Option<Arc<Reservation>> {
-        let mut reservations = self.0.lock();
-        reservations.retain(|_, reservation| reservation.upgrade().is_some_and(|reservation| reservation.is_valid()));
-        if reservations.contains_key(name) {
+impl UsedNames {
+    /// Takes a name. Returns `None` if another lock object holds it or waits for it.
+    fn take(&self, name: &str) -> Option<Arc<NameUse>> {
+        let mut used_names = self.0.lock();
+        used_names.retain(|_, name_use| name_use.upgrade().is_some_and(|name_use| name_use.is_valid()));
+        if used_names.contains_key(name) {
             return None;
         }
-        let reservation = Arc::default();
-        reservations.insert(name.to_owned(), Arc::downgrade(&reservation));
-        Some(reservation)
+        let name_use = Arc::default();
+        used_names.insert(name.to_owned(), Arc::downgrade(&name_use));
+        Some(name_use)
     }
 }
 
-impl Reservation {
+impl NameUse {
     /// Returns `false` after the lock was lost or released.
     fn is_valid(&self) -> bool {
         self.0.get().is_none_or(|lock| lock.upgrade().is_some_and(|lock| lock.is_held()))
@@ -133,10 +133,11 @@ pub struct ManagedLock {
 
 /// A held lock. Dropping it reports the loss, then releases the lock in the background.
 struct Held {
+    /// Comes first, so that the task is aborted before the guard is dropped.
     _task: AbortOnDropHandle<()>,
     lock: Arc<LockGuard>,
     is_lost: watch::Sender<bool>,
-    _reservation: Arc<Reservation>,
+    _name_use: Arc<NameUse>,
 }
 
 impl Drop for Held {
@@ -162,19 +163,20 @@ impl ManagedLock {
     /// # Cancel safety
     /// Dropping the future cancels the request and leaves nothing behind that blocks other waiters.
     pub async fn acquire(&self) -> Result<LockLoss> {
-        let LockManager { kv, options, reservations, .. } = &self.manager;
-        let reservation = reservations.reserve(&self.name).ok_or_else(|| {
+        let LockManager { kv, options, used_names, .. } = &self.manager;
+        let name_use = used_names.take(&self.name).ok_or_else(|| {
             Error::new(ErrorKind::LockHeld, "this lock manager holds the lock or waits for it already; unlock it first")
                 .with_operation(Operation::Lock)
                 .with_key(&self.name)
         })?;
         let lock = Arc::new(kv.lock_opts(&self.name, options.clone()).await?);
-        reservation.0.get_or_init(|| Arc::downgrade(&lock));
+        name_use.0.get_or_init(|| Arc::downgrade(&lock));
         let is_lost = watch::Sender::new(false);
         let loss = LockLoss { is_lost: is_lost.subscribe(), lock: Arc::downgrade(&lock) };
-        let task = AbortOnDropHandle::new(kv.engine().runtime().spawn(report_loss(Arc::clone(&lock), is_lost.clone())));
+        let reporting = report_loss(Arc::clone(&lock), is_lost.clone());
+        let task = AbortOnDropHandle::new(kv.engine().runtime().spawn(reporting));
         // Any guard that this replaces has already lost its lock.
-        drop(self.held.lock().replace(Held { _task: task, lock, is_lost, _reservation: reservation }));
+        drop(self.held.lock().replace(Held { _task: task, lock, is_lost, _name_use: name_use }));
         Ok(loss)
     }
 

@@ -70,7 +70,7 @@ function split(all) {
 function summary(all) {
   const members = new Map();
   for (const { number, holders } of all) {
-    // An empty member is a probe, which owns nothing.
+    // A holder with an empty member only tests the shard.
     for (const holder of holders.filter(({ member }) => member)) {
       if (!members.has(holder.member)) members.set(holder.member, { ...holder, isRegistered: number === null, shards: [] });
       if (number !== null) members.get(holder.member).shards.push(number);

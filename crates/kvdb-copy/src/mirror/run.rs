@@ -187,6 +187,7 @@ impl Run {
 
     async fn mirror_while_locked(&mut self, lock: &LockGuard) -> Result<()> {
         let mut target = Target::new(&self.route, &self.settings, lock.fence())?;
+        // The source shows our lock only if it is the target's store.
         if self.route.from.engine().overlaps(self.route.to.engine(), &self.route.directory())?
             && target.is_locked_in(&self.route.from).await?
         {

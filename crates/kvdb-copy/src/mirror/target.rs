@@ -266,10 +266,8 @@ impl Target {
             }
             Part::Conflict(changes) => {
                 if !self.is_locked_in(&self.route.to).await? {
-                    return Err(Error::new(
-                        ErrorKind::LockLost,
-                        "another mirror may write here now; nothing was written",
-                    ));
+                    let message = "another mirror may write here now; nothing was written";
+                    return Err(Error::new(ErrorKind::LockLost, message));
                 }
                 let kept = self.route.to.engine().peek(&self.kept.key).await?;
                 let is_unchanged = kept.map_or(Revision::ZERO, |(_, written)| written) == self.kept.written;

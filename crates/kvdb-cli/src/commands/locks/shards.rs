@@ -18,7 +18,7 @@ pub(super) fn number(lock: &LockState) -> Option<u32> {
 pub(super) fn rows(set: &[&LockState]) -> Vec<[String; 6]> {
     let mut seats = Vec::from_iter(set.iter().flat_map(|lock| lock.holders.iter().map(|it| (number(lock), it))));
     let field = |value: &[u8], name| serde_json::from_slice::<Value>(value).ok()?.get(name).cloned();
-    // A holder with an empty `member` field is a probe, which owns no shard.
+    // A holder with an empty `member` field only tests the shard, and does not own it.
     seats.retain(|(_, it)| field(&it.value, "member").is_some_and(|member| member != ""));
     let count = seats.iter().min_by_key(|(_, it)| it.token).and_then(|(_, it)| field(&it.value, "of")?.as_u64());
     let owned = seats.iter().filter(|(number, _)| number.is_some()).count();
