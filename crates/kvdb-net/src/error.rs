@@ -40,7 +40,7 @@ impl Effect {
     }
 }
 
-/// A row of a backend's error table: what one error of the store or of its client means.
+/// What one error of a store or of its client means. It is a row of a backend's error table, or the error of its transport.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
     /// The kind of the error.

@@ -43,7 +43,7 @@ pub(super) fn failure(message: &str) -> Option<Failure> {
     outage(message).or_else(|| too_long(message)).or_else(|| refusal(message))
 }
 
-/// Classifies the errors that come from the state of the cluster or of the connection, rather than from the call.
+/// Classifies the errors that may pass, or that leave the outcome of a write unknown.
 fn outage(message: &str) -> Option<Failure> {
     // tonic reports these errors when a gateway truncates a reply.
     let truncated =

@@ -85,8 +85,8 @@ pub(crate) fn list(cluster: &Arc<Cluster>, range: &KeyRange, scan: &Scan) -> Box
     let keys = (scan.page_bytes / 1_000).clamp(*FIRST.start(), *FIRST.end());
     let first = lister.ask(span, ReadMode::of(&scan.read), keys);
     Box::pin(stream::try_unfold(Some((lister, first)), |state| async {
-        let Some((mut lister, asked)) = state else { return Ok(None) };
-        let (page, next) = lister.page(asked.await?).await?;
+        let Some((mut lister, pending)) = state else { return Ok(None) };
+        let (page, next) = lister.page(pending.await?).await?;
         Ok(Some((page, next.map(|next| (lister, next)))))
     }))
 }

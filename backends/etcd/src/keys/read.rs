@@ -87,7 +87,10 @@ pub(crate) async fn explain(client: &Client, key: Vec<u8>, at: Option<Revision>,
             (Ok(current), None) => future_revision(current),
             (Err(error), _) => error,
         },
-        ErrorKind::Compacted { .. } => oldest(client, key).await.map_or_else(|error| error, compacted),
+        ErrorKind::Compacted { .. } => match oldest(client, key).await {
+            Ok(oldest) => compacted(oldest),
+            Err(error) => error,
+        },
         _ => failed,
     }
 }

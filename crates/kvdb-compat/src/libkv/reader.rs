@@ -31,7 +31,8 @@ pub(super) async fn events(kv: &Handle, watched: Watched, after: Revision) -> Re
     let events = stream::unfold(Some(Box::new(reader)), |reader| async {
         let mut reader = reader?;
         match reader.next().await {
-            Ok(event) => Some((event?, Some(reader))),
+            Ok(Some(event)) => Some((event, Some(reader))),
+            Ok(None) => None,
             // An error is the last event.
             Err(error) => Some((Event::of_error(&reader.watched.key, &error), None)),
         }

@@ -151,7 +151,7 @@ impl Router {
             return Ok(());
         }
         let members = Arc::clone(&self.members);
-        let number = chosen.as_ref().map_or(0, |chosen| chosen.connection.number);
+        let number = chosen.map_or(0, |chosen| chosen.connection.number);
         let chosen = chosen.map(|chosen| Arc::clone(&chosen.member));
         let ask = move || {
             let question = |member: &Arc<Member>| Question {
