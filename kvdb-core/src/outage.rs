@@ -3,8 +3,6 @@
 //! An outage starts with a call that goes unanswered, and ends with the next reply from the store. It is reported as
 //! `Began` only once it has lasted for `REPORT_AFTER`, and as `Over` only if `Began` was reported.
 
-use std::fmt;
-use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -27,12 +25,14 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// An event passed to the [`Options::on_outage`](crate::Options::on_outage) callback.
 ///
-/// Each outage produces one `Began` event, followed by one `Over` event when it ends.
-#[derive(Clone, Copy, Debug)]
+/// Each outage produces one `Began` event, followed by one `Over` event when it ends. `Display` formats an event as a
+/// log message.
+#[derive(Clone, Copy, Debug, derive_more::Display)]
 #[non_exhaustive]
 pub enum Outage<'a> {
     /// Requests to the store have gone unanswered for at least a second.
     #[non_exhaustive]
+    #[display("the store has been unreachable for {lasted:.1?}: {error}")]
     Began {
         /// How long the store has been unreachable.
         lasted: Duration,
@@ -44,20 +44,11 @@ pub enum Outage<'a> {
     },
     /// The store is responding again.
     #[non_exhaustive]
+    #[display("the store is back after {lasted:.1?}")]
     Over {
         /// How long the store was unreachable.
         lasted: Duration,
     },
-}
-
-/// Formats the event as a log message.
-impl fmt::Display for Outage<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Began { lasted, error, .. } => write!(f, "the store has been unreachable for {lasted:.1?}: {error}"),
-            Self::Over { lasted } => write!(f, "the store is back after {lasted:.1?}"),
-        }
-    }
 }
 
 /// A callback that is notified of outages. See [`Options::on_outage`](crate::Options::on_outage).

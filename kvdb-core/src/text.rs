@@ -3,44 +3,33 @@
 //! Text is UTF-8, unless it begins with the byte order mark of UTF-16. The encoding is never guessed from the content.
 
 use std::borrow::Cow;
-use std::fmt;
 
 use encoding_rs::{Encoding, UTF_8};
 
 const BYTE_ORDER_MARK: &str = "\u{feff}";
 
 /// Why some bytes are not text. The message never quotes them, because they may be a secret. Lines count from 1.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
+#[display("{_variant}; save the text as UTF-8")]
 pub enum NotText {
     /// The bytes include a NUL, as do binary files, UTF-32, and UTF-16 without a byte order mark.
+    #[display("line {line} has a NUL byte, so this is binary data, UTF-32, or UTF-16 without a byte order mark")]
     Nul {
         /// The line of the first NUL.
         line: usize,
     },
     /// The bytes have no byte order mark, and are not UTF-8.
+    #[display("line {line}: expected UTF-8")]
     NotUtf8 {
         /// The first malformed line.
         line: usize,
     },
     /// The bytes are not in the encoding that their byte order mark announces.
+    #[display("line {line} is not in the encoding of the byte order mark")]
     Mismarked {
         /// The first malformed line.
         line: usize,
     },
-}
-
-impl fmt::Display for NotText {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Nul { line } => write!(
-                f,
-                "line {line} has a NUL byte, so this is binary data, UTF-32, or UTF-16 without a byte order mark"
-            )?,
-            Self::NotUtf8 { line } => write!(f, "line {line}: expected UTF-8")?,
-            Self::Mismarked { line } => write!(f, "line {line} is not in the encoding of the byte order mark")?,
-        }
-        f.write_str("; save the text as UTF-8")
-    }
 }
 
 impl std::error::Error for NotText {}

@@ -9,17 +9,11 @@ use crate::outage::Outages;
 use crate::{Error, ErrorKind, Options, Result};
 
 /// Tracks whether a handle is open. Closing a gate ends that handle's calls and watches, but no other handle's.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Gate {
     closed: AtomicBool,
     signal: watch::Sender<bool>,
     outages: OnceLock<Arc<Outages>>,
-}
-
-impl Default for Gate {
-    fn default() -> Self {
-        Self { closed: AtomicBool::new(false), signal: watch::Sender::new(false), outages: OnceLock::new() }
-    }
 }
 
 impl Gate {

@@ -4,7 +4,6 @@
 //! longer has it, or one TTL after the last successful keep-alive was sent.
 
 use std::fmt;
-use std::ops::Deref;
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -33,11 +32,13 @@ use crate::{CallOptions, ErrorKind, Handle, Kvdb, Lease, Result};
 /// assert!(lease.is_lost());
 /// # Ok(()) }
 /// ```
+#[derive(derive_more::Deref)]
 #[must_use = "the lease ends when this is dropped"]
 pub struct KeptLease {
     kv: Handle,
+    #[deref]
     lease: Lease,
-    is_lost: watch::Receiver<bool>,
+    /// The earliest time at which the lease can expire. The task closes this channel when the lease is lost.
     expires: watch::Receiver<Instant>,
     task: AbortHandle,
     /// If set, `Drop` does not revoke the lease.
@@ -49,19 +50,18 @@ impl KeptLease {
         let began = Instant::now();
         let lease = kv.lease_grant(ttl, options).await?;
         let sent = kv.engine().grant_sent(&lease, began);
-        let (sender, is_lost) = watch::channel(false);
         let validity = kv.engine().lease_validity(lease.ttl);
         let (renewal, expires) = watch::channel(sent.checked_add(validity).unwrap_or(sent));
-        let (renewed, store) = (lease.clone(), kv.clone());
+        let renewed = lease.clone();
+        let store = kv.clone();
         let task = kv.engine().runtime().spawn(async move {
             tokio::select! {
                 biased;
                 () = store.engine().keep_reporting(&renewed, renewed.ttl, sent, |next| _ = renewal.send_replace(next)) => {}
                 () = store.engine().until_closed() => {}
             }
-            sender.send_replace(true);
         });
-        Ok(Self { kv: kv.clone(), lease, is_lost, expires, task: task.abort_handle(), ended: false })
+        Ok(Self { kv: kv.clone(), lease, expires, task: task.abort_handle(), ended: false })
     }
 
     /// Waits until the lease is lost.
@@ -69,14 +69,14 @@ impl KeptLease {
     /// This happens if the lease is revoked, the store is unreachable for too long, or the handle is closed. By then,
     /// the lease's keys have been deleted, or will be soon if the store was unreachable.
     pub async fn lost(&self) {
-        // An error means that the store's runtime has shut down, which also stops the keep-alives.
-        let _ = self.is_lost.clone().wait_for(|is_lost| *is_lost).await;
+        // The channel also closes if the store's runtime shuts down, which stops the keep-alives.
+        let _ = self.expires.clone().wait_for(|_| false).await;
     }
 
     /// Returns whether the lease is lost, as far as this process knows.
     #[must_use]
     pub fn is_lost(&self) -> bool {
-        *self.is_lost.borrow() || self.task.is_finished() || *self.expires.borrow() <= Instant::now()
+        self.expires.has_changed().is_err() || *self.expires.borrow() <= Instant::now()
     }
 
     /// Returns the earliest time at which the lease can expire, or `None` if it is already lost.
@@ -109,15 +109,6 @@ impl KeptLease {
                 Ok(())
             }
         }
-    }
-}
-
-/// Allows `kv.put("a", "1").lease(&lease)`.
-impl Deref for KeptLease {
-    type Target = Lease;
-
-    fn deref(&self) -> &Lease {
-        &self.lease
     }
 }
 

@@ -59,9 +59,7 @@ impl Handle {
             decodes: PhantomData,
         }
     }
-}
 
-impl Handle {
     /// Returns a receiver that holds a key's latest value, decoded from JSON and updated in the background.
     ///
     /// Use this for configuration that any task can read. If the key does not exist, the value is `T::default()`. If a

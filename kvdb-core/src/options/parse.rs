@@ -14,8 +14,9 @@ pub(super) fn read<'a, T: DeserializeOwned>(
     pairs: impl Iterator<Item = (&'a String, &'a String)>,
     unknown: impl FnOnce(&str) -> Error,
 ) -> Result<T> {
+    // The option that is being read, so that an error about its value can name it.
     let current = Cell::new("");
-    let entries = pairs.map(|(name, value)| (Name { name, current: &current }, Text { name, text: value }));
+    let entries = pairs.inspect(|(name, _)| current.set(name)).map(|(name, text)| (name.as_str(), Text { name, text }));
     T::deserialize(MapDeserializer::new(entries)).map_err(|problem| match problem {
         Problem::Unknown(name) => unknown(&name),
         Problem::Value(message) => {
@@ -31,18 +32,10 @@ pub(super) fn fields<T: DeserializeOwned>() -> Option<&'static [&'static str]> {
     fields.get()
 }
 
-#[derive(Debug)]
+#[derive(Debug, derive_more::Display)]
 enum Problem {
     Unknown(String),
     Value(String),
-}
-
-impl fmt::Display for Problem {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Unknown(text) | Self::Value(text) => f.write_str(text),
-        }
-    }
 }
 
 impl std::error::Error for Problem {}
@@ -80,21 +73,6 @@ impl<'de> Deserializer<'de> for Fields<'_> {
     forward_to_deserialize_any! {
         bool i8 i16 i32 i64 u8 u16 u32 u64 f32 f64 char str string bytes byte_buf option unit
         unit_struct newtype_struct seq tuple tuple_struct map enum identifier ignored_any
-    }
-}
-
-/// An option's name. Deserializing it stores the name in `current`, so that an error about the value can name the option.
-struct Name<'a, 'c> {
-    name: &'a str,
-    current: &'c Cell<&'a str>,
-}
-
-impl<'de> IntoDeserializer<'de, Problem> for Name<'_, '_> {
-    type Deserializer = de::value::StringDeserializer<Problem>;
-
-    fn into_deserializer(self) -> Self::Deserializer {
-        self.current.set(self.name);
-        self.name.to_owned().into_deserializer()
     }
 }
 

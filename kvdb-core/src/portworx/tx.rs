@@ -1,6 +1,5 @@
 //! Transactions that buffer their writes, as in the Go library.
 
-use std::fmt;
 use std::time::Duration;
 
 use serde::de::DeserializeOwned;
@@ -26,15 +25,11 @@ use crate::{Error, ErrorKind, KvPair, Kvdb, Operation, Result, Revision};
 /// tx.commit().await?; // both or none; `ErrModified` if somebody changed `free`
 /// # Ok(()) }
 /// ```
+#[derive(derive_more::Debug)]
+#[debug("{tx:?}")]
 pub struct Tx<'a, K: ?Sized> {
     tx: crate::Tx<'a, K>,
     kv: &'a K,
-}
-
-impl<K: ?Sized> fmt::Debug for Tx<'_, K> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.tx.fmt(f)
-    }
 }
 
 impl<'a, K: Kvdb + ?Sized> Tx<'a, K> {

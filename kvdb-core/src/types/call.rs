@@ -6,9 +6,9 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::{
-    Cancellation, Consistency, Fence, KvPair, LeaseId, LockLayout, LockMode, Operation, Precondition, Revision, Target,
+    Cancellation, Compat, Consistency, Fence, KvPair, LeaseId, LockLayout, LockMode, Operation, Precondition, Revision,
+    Slashes, Target, Turns,
 };
-use super::{Compat, Slashes, Turns};
 
 /// Information about the store that a handle is connected to.
 #[derive(Clone, Debug, PartialEq, Eq)]

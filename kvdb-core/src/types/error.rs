@@ -5,9 +5,8 @@ use std::error::Error as StdError;
 use std::fmt;
 use std::time::Duration;
 
-use super::Remedy;
 use super::key_text::{escape, short};
-use super::{Capabilities, DetailedError, Operation, Refusal, Revision};
+use super::{Capabilities, DetailedError, Operation, Refusal, Remedy, Revision};
 
 /// A `Result` whose error type defaults to kvdb's [`Error`].
 pub type Result<T, E = Error> = std::result::Result<T, E>;
@@ -463,9 +462,7 @@ impl Error {
     pub fn reason(&self) -> &str {
         self.0.refused.as_ref().map_or(self.message(), |refused| &refused.reason)
     }
-}
 
-impl Error {
     /// Adds a hint to an `Unauthenticated` error if the password in `file` begins or ends with whitespace, which is
     /// invisible in an editor.
     ///

@@ -1,13 +1,17 @@
-use std::fmt;
-use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
+use derive_more::{Deref, Display, From};
+
 /// Identifies a [`Lease`]. The id is a string on Consul and a 64-bit integer on the other stores.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
+///
+/// `Display` formats numeric ids in hexadecimal, as etcd's tools do. String ids are written unchanged.
+#[derive(Clone, Debug, Display, From, PartialEq, Eq, Hash, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
 #[non_exhaustive]
 pub enum LeaseId {
     /// A numeric id, as used by the in-memory store, redb, etcd, ZooKeeper, Redis and PostgreSQL.
+    #[display("{_0:016x}")]
+    #[from]
     Number(i64),
     /// A string id, as used by Consul.
     Text(Arc<str>),
@@ -20,22 +24,6 @@ impl LeaseId {
         match self {
             Self::Number(number) => Some(*number),
             Self::Text(_) => None,
-        }
-    }
-}
-
-impl From<i64> for LeaseId {
-    fn from(number: i64) -> Self {
-        Self::Number(number)
-    }
-}
-
-/// Formats numeric ids in hexadecimal, as etcd's tools do. String ids are written unchanged.
-impl fmt::Display for LeaseId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Number(number) => write!(f, "{number:016x}"),
-            Self::Text(text) => f.write_str(text),
         }
     }
 }
@@ -69,10 +57,11 @@ impl std::str::FromStr for LeaseId {
 /// assert_eq!(kv.get("workers/7").await?, None);
 /// # Ok(()) }
 /// ```
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Deref, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Lease {
     /// The lease's id.
+    #[deref]
     pub id: LeaseId,
     /// The time to live that the store granted.
     pub ttl: Duration,
@@ -83,15 +72,6 @@ impl Lease {
     #[must_use]
     pub const fn new(id: LeaseId, ttl: Duration) -> Self {
         Self { id, ttl }
-    }
-}
-
-/// Allows `kv.put("a", "1").lease(&lease)`.
-impl Deref for Lease {
-    type Target = LeaseId;
-
-    fn deref(&self) -> &LeaseId {
-        &self.id
     }
 }
 

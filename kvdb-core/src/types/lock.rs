@@ -1,4 +1,3 @@
-use std::fmt;
 use std::num::NonZeroU32;
 use std::time::SystemTime;
 
@@ -65,7 +64,8 @@ impl LockMode {
 ///     lock.release().await
 /// }
 /// ```
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Deserialize, derive_more::Display)]
+#[display("{}", self.as_str())]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum LockLayout {
@@ -107,12 +107,6 @@ impl LockLayout {
             ),
         };
         if capabilities.contains(needed) { Ok(()) } else { Err(Error::new(ErrorKind::Unsupported(needed), message)) }
-    }
-}
-
-impl fmt::Display for LockLayout {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.as_str())
     }
 }
 

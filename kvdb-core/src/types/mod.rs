@@ -36,20 +36,17 @@ mod value;
 mod watch;
 
 pub use admin::{AdminReply, AdminRequest, MemberInfo, PermissionType, UserGrant};
-pub use annotations::SEMAPHORE_FLAGS;
-pub use annotations::{Annotation, Annotations, LOCK_FLAGS, OWN_FLAGS};
+pub use annotations::{Annotation, Annotations, LOCK_FLAGS, OWN_FLAGS, SEMAPHORE_FLAGS};
 pub use attachment::Attachment;
 pub use batch::{Batch, Entry, Fetched, Guard, Op, OpResult, Outcome, Page, Read, Scan};
-pub use call::LockRole;
-pub use call::Requeue;
 pub use call::{
-    CallOptions, DeleteOptions, Deleted, GetOptions, Info, ListOptions, LockOptions, PutOptions, SnapshotOptions,
+    CallOptions, DeleteOptions, Deleted, GetOptions, Info, ListOptions, LockOptions, LockRole, PutOptions, Requeue,
+    SnapshotOptions,
 };
 pub use cancellation::Cancellation;
 pub use capability::Capabilities;
-pub use compat::Compat;
-pub use compat::DetailedError;
 pub(crate) use compat::GoStore;
+pub use compat::{Compat, DetailedError};
 pub use error::{Error, ErrorKind, Result, Retry};
 pub use fence::Fence;
 pub use flags::{Consistency, KvFlags, Precondition};
@@ -58,12 +55,10 @@ pub use json::to_json;
 pub use key::{Key, KeyRange};
 pub use lease::{Lease, LeaseId, LeaseInfo};
 pub use limits::Limits;
-pub use lock::LockPurpose;
-pub use lock::{LockHolder, LockLayout, LockMode, LockState};
+pub use lock::{LockHolder, LockLayout, LockMode, LockPurpose, LockState};
 pub use native_txn::{LeaseChange, NativeCompare, NativeOp, NativeReply, NativeResult, NativeSubject, NativeTxn};
 pub use operation::Operation;
-pub use pair::from_json;
-pub use pair::{KvAction, KvPair};
+pub use pair::{KvAction, KvPair, from_json};
 pub use refusal::Refusal;
 pub use remedy::Remedy;
 pub use revision::Revision;

@@ -1,7 +1,6 @@
-use std::fmt;
-
 /// The type of operation that a call performs, as reported in errors and logs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, derive_more::Display)]
+#[display("{}", self.as_str())]
 #[non_exhaustive]
 pub enum Operation {
     /// Opening a store.
@@ -118,11 +117,5 @@ impl Operation {
             Self::ListLocks => "list_locks",
             Self::BreakLock => "break_lock",
         }
-    }
-}
-
-impl fmt::Display for Operation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.as_str())
     }
 }

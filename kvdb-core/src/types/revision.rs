@@ -1,6 +1,6 @@
-use std::fmt;
 use std::str::FromStr;
 
+use derive_more::{Display, From};
 use serde::{Deserialize, Serialize};
 
 use super::Error;
@@ -21,7 +21,7 @@ use super::Error;
 /// # }
 /// # Ok(()) }
 /// ```
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Display, From, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Revision(u64);
 
@@ -51,12 +51,6 @@ impl Revision {
     }
 }
 
-impl From<u64> for Revision {
-    fn from(number: u64) -> Self {
-        Self(number)
-    }
-}
-
 impl From<Revision> for u64 {
     fn from(revision: Revision) -> Self {
         revision.0
@@ -72,12 +66,6 @@ impl PartialEq<u64> for Revision {
 impl PartialOrd<u64> for Revision {
     fn partial_cmp(&self, other: &u64) -> Option<std::cmp::Ordering> {
         self.0.partial_cmp(other)
-    }
-}
-
-impl fmt::Display for Revision {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
     }
 }
 

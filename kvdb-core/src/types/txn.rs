@@ -40,7 +40,7 @@ impl Comparison {
 ///
 /// As on etcd, a missing key is treated as having revision 0, version 0 and no lease. Any comparison of its value is
 /// false, even `!=` ([contract 4.2](crate::contract#4.2)).
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::From)]
 #[non_exhaustive]
 pub enum Compare {
     /// The key exists (`true`) or does not exist (`false`).
@@ -57,16 +57,11 @@ pub enum Compare {
     Lease(String, Comparison, Option<LeaseId>),
     /// The fence's lock is still held. To add this condition, pass a [`Fence`] to `when`. If you want the transaction
     /// to fail with `LockLost` when the lock has been lost, use `fenced_by` instead.
+    #[from]
     Held(Fence),
     /// No key below the given directory was written after the given revision. Deletions do not count as writes.
     /// Requires the `NATIVE_TXN` capability.
     UnwrittenSince(String, Revision),
-}
-
-impl From<Fence> for Compare {
-    fn from(fence: Fence) -> Self {
-        Self::Held(fence)
-    }
 }
 
 /// An operation in a transaction. Create one with the functions in [`txn`](crate::txn), as in `txn::put("a", "1")`.

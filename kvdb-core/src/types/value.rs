@@ -40,29 +40,16 @@ impl IntoValue for &Bytes {
     }
 }
 
-impl IntoValue for &str {
-    fn into_value(self) -> Bytes {
-        Bytes::copy_from_slice(self.as_bytes())
-    }
+macro_rules! copied {
+    ($($borrowed:ty),*) => {$(
+        impl IntoValue for $borrowed {
+            fn into_value(self) -> Bytes {
+                Bytes::copy_from_slice(self.as_ref())
+            }
+        }
+    )*};
 }
-
-impl IntoValue for &String {
-    fn into_value(self) -> Bytes {
-        self.as_str().into_value()
-    }
-}
-
-impl IntoValue for &[u8] {
-    fn into_value(self) -> Bytes {
-        Bytes::copy_from_slice(self)
-    }
-}
-
-impl IntoValue for &Vec<u8> {
-    fn into_value(self) -> Bytes {
-        self.as_slice().into_value()
-    }
-}
+copied!(&str, &String, &[u8], &Vec<u8>);
 
 impl<const N: usize> IntoValue for &[u8; N] {
     fn into_value(self) -> Bytes {

@@ -399,7 +399,10 @@ impl<'a, K: Kvdb + ?Sized> Tx<'a, K> {
 /// An uncommitted put in a transaction, returned by [`Tx::put`].
 ///
 /// You can ignore this value unless you want to give the key a TTL or a lease.
+#[derive(derive_more::Debug)]
 pub struct TxPut {
+    /// Left out of `Debug`, because the values may contain secrets.
+    #[debug(skip)]
     state: Arc<Mutex<Buffer>>,
     key: String,
 }
@@ -423,12 +426,5 @@ impl TxPut {
         if let Some(op) = self.state.lock().writes.get_mut(&self.key) {
             *op = change(op.clone());
         }
-    }
-}
-
-impl fmt::Debug for TxPut {
-    /// Shows only the key, because the value may contain a secret.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("TxPut").field("key", &self.key).finish_non_exhaustive()
     }
 }
