@@ -73,12 +73,15 @@ fn check_ops(ops: &[Op], limits: &Limits) -> Result<()> {
     let mut leases = HashSet::new();
     let mut ranges: Vec<&KeyRange> = Vec::new();
     for op in ops {
+        if let Op::Put { lease, .. } = op {
+            leases.extend(lease);
+        }
         match op {
-            Op::Put { key, lease, .. } => {
-                leases.extend(lease);
-                written_once(&mut keys, key)?;
+            Op::Put { key, .. } | Op::Delete { key, .. } => {
+                if !keys.insert(key) {
+                    return Err(Error::invalid("the batch writes the key twice").with_key(key.to_string()));
+                }
             }
-            Op::Delete { key, .. } => written_once(&mut keys, key)?,
             Op::DeleteRange { range } => ranges.push(range),
         }
     }
@@ -91,24 +94,11 @@ fn check_ops(ops: &[Op], limits: &Limits) -> Result<()> {
                 Error::invalid("a range delete of the batch covers another of its writes").with_key(key.to_string())
             );
         }
-        if ranges.iter().skip(index + 1).any(|other| overlap(range, other)) {
+        if ranges.iter().skip(index + 1).any(|other| !range.intersection(other).is_empty()) {
             return Err(Error::invalid("two range deletes of the batch overlap"));
         }
     }
     Ok(())
-}
-
-fn written_once<'a>(keys: &mut HashSet<&'a Key>, key: &'a Key) -> Result<()> {
-    if keys.insert(key) {
-        Ok(())
-    } else {
-        Err(Error::invalid("the batch writes the key twice").with_key(key.to_string()))
-    }
-}
-
-fn overlap(a: &KeyRange, b: &KeyRange) -> bool {
-    let both = |start: &KeyRange, end: &KeyRange| KeyRange { start: start.start.clone(), end: end.end.clone() };
-    !a.is_empty() && !b.is_empty() && !both(a, b).is_empty() && !both(b, a).is_empty()
 }
 
 fn key_size(key: &Key, limits: &Limits) -> Result<usize> {

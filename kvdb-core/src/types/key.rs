@@ -140,19 +140,29 @@ impl KeyRange {
 
     /// Returns whether this range lies completely inside another one.
     pub(crate) fn is_inside(&self, outer: &Self) -> bool {
-        let from = match (&self.start, &outer.start) {
-            (_, Bound::Unbounded) => true,
-            (Bound::Unbounded, _) => false,
-            (Bound::Included(a) | Bound::Excluded(a), Bound::Included(b)) => a >= b,
-            (Bound::Included(a), Bound::Excluded(b)) => a > b,
-            (Bound::Excluded(a), Bound::Excluded(b)) => a >= b,
-        };
-        from && match (&self.end, &outer.end) {
-            (_, Bound::Unbounded) => true,
-            (Bound::Unbounded, _) => false,
-            (Bound::Included(a) | Bound::Excluded(a), Bound::Included(b)) => a <= b,
-            (Bound::Included(a), Bound::Excluded(b)) => a < b,
-            (Bound::Excluded(a), Bound::Excluded(b)) => a <= b,
+        self.lower() >= outer.lower() && self.upper() <= outer.upper()
+    }
+
+    /// Returns the range of the keys that are in both ranges. It may be [empty](Self::is_empty).
+    pub(crate) fn intersection(&self, other: &Self) -> Self {
+        let start = if self.lower() >= other.lower() { &self.start } else { &other.start };
+        let end = if self.upper() <= other.upper() { &self.end } else { &other.end };
+        Self { start: start.clone(), end: end.clone() }
+    }
+
+    fn lower(&self) -> Edge<'_> {
+        match &self.start {
+            Bound::Unbounded => Edge::Lowest,
+            Bound::Included(key) => Edge::Beside(key, Side::Before),
+            Bound::Excluded(key) => Edge::Beside(key, Side::After),
+        }
+    }
+
+    fn upper(&self) -> Edge<'_> {
+        match &self.end {
+            Bound::Excluded(key) => Edge::Beside(key, Side::Before),
+            Bound::Included(key) => Edge::Beside(key, Side::After),
+            Bound::Unbounded => Edge::Highest,
         }
     }
 
@@ -160,12 +170,7 @@ impl KeyRange {
     /// panic on such bounds.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        match (&self.start, &self.end) {
-            (Bound::Included(a), Bound::Included(b)) => a > b,
-            (Bound::Included(a), Bound::Excluded(b)) | (Bound::Excluded(a), Bound::Included(b)) => a >= b,
-            (Bound::Excluded(a), Bound::Excluded(b)) => a >= b,
-            _ => false,
-        }
+        self.lower() >= self.upper()
     }
 
     /// Returns the part of this range after `key`, or the part before `key` if `reverse` is `true`.
@@ -183,20 +188,28 @@ impl KeyRange {
     /// Returns the parts of this range whose keys do not begin with `prefix`. There are at most two, in key order.
     #[must_use]
     pub fn without_prefix(&self, prefix: &[u8]) -> Vec<Self> {
-        let hole_start = Key::copy_from(prefix);
-        let mut rest = Vec::with_capacity(2);
-        let left = Self { start: self.start.clone(), end: min_end(&self.end, Bound::Excluded(hole_start)) };
-        if !left.is_empty() {
-            rest.push(left);
-        }
+        let before = Self { start: Bound::Unbounded, end: Bound::Excluded(Key::copy_from(prefix)) };
+        let mut rest = vec![self.intersection(&before)];
         if let Bound::Excluded(after) = prefix_end(prefix) {
-            let right = Self { start: max_start(&self.start, Bound::Included(after)), end: self.end.clone() };
-            if !right.is_empty() {
-                rest.push(right);
-            }
+            rest.push(self.intersection(&Self { start: Bound::Included(after), end: Bound::Unbounded }));
         }
+        rest.retain(|part| !part.is_empty());
         rest
     }
+}
+
+/// A position between keys, at which a range begins or ends. Unlike bounds, edges can be compared.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Edge<'k> {
+    Lowest,
+    Beside(&'k Key, Side),
+    Highest,
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Side {
+    Before,
+    After,
 }
 
 /// Returns the first bound after all keys that begin with `prefix`.
@@ -210,23 +223,6 @@ fn prefix_end(prefix: &[u8]) -> Bound<Key> {
         end.pop();
     }
     Bound::Unbounded
-}
-
-fn min_end(a: &Bound<Key>, b: Bound<Key>) -> Bound<Key> {
-    match (a, &b) {
-        (Bound::Unbounded, _) => b,
-        (Bound::Included(x), Bound::Excluded(y)) if x >= y => b,
-        (Bound::Excluded(x), Bound::Excluded(y)) if x > y => b,
-        _ => a.clone(),
-    }
-}
-
-fn max_start(a: &Bound<Key>, b: Bound<Key>) -> Bound<Key> {
-    match (a, &b) {
-        (Bound::Unbounded, _) => b,
-        (Bound::Included(x) | Bound::Excluded(x), Bound::Included(y)) if x < y => b,
-        _ => a.clone(),
-    }
 }
 
 impl RangeBounds<[u8]> for KeyRange {

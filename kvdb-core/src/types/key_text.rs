@@ -90,7 +90,7 @@ pub fn short(key: &str) -> Cow<'_, str> {
     if key.len() <= BYTES {
         return Cow::Borrowed(key);
     }
-    let start = (0..=BYTES).rev().find_map(|end| key.get(..end)).unwrap_or_default();
+    let (start, _) = key.split_at(key.floor_char_boundary(BYTES));
     Cow::Owned(format!("{start}… ({} bytes)", key.len()))
 }
 
@@ -105,22 +105,14 @@ pub fn escape(key: &str) -> Cow<'_, str> {
     }
     let mut text = String::with_capacity(2 * key.len());
     for (at, char) in key.char_indices() {
-        let mut buffer = [0; 4];
-        let escaped = match byte_of(char) {
-            Some(byte) => {
-                buffer = [byte, 0, 0, 0];
-                buffer.get(..1).unwrap_or_default()
+        let begins_escape = key.get(at..).and_then(escaped_byte).is_some();
+        if begins_escape || char.is_control() || byte_of(char).is_some() {
+            for byte in stored(char.encode_utf8(&mut [0; 4])) {
+                // Writing to a string cannot fail.
+                let _ = write!(text, "\\x{byte:02x}");
             }
-            None if char.is_control() => char.encode_utf8(&mut buffer).as_bytes(),
-            None if key.get(at..).is_some_and(|rest| escaped_byte(rest).is_some()) => b"\\",
-            None => {
-                text.push(char);
-                continue;
-            }
-        };
-        for byte in escaped {
-            // Writing to a string cannot fail.
-            let _ = write!(text, "\\x{byte:02x}");
+        } else {
+            text.push(char);
         }
     }
     Cow::Owned(text)
