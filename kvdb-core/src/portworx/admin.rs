@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::dialect::Dialect;
 use crate::{
-    AdminReply, AdminRequest, CallOptions, Error, ErrorKind, Kvdb, MemberInfo, PermissionType, Result, Secret,
+    AdminReply, AdminRequest, Error, ErrorKind, Kvdb, KvdbExt as _, MemberInfo, PermissionType, Result, Secret,
 };
 
 /// The Go library's methods for managing users.
@@ -127,8 +127,8 @@ pub trait Controller: Kvdb {
         node_peer_port: &str,
         node_name: &str,
     ) -> impl Future<Output = Result<BTreeMap<String, Vec<String>>>> + Send {
-        let (host, name, port) = (node_ip.to_owned(), node_name.to_owned(), port(node_peer_port));
-        async move { peer_urls(self, AdminRequest::AddMember { host, port: port?, name }).await }
+        let request = |port| AdminRequest::AddMember { host: node_ip.to_owned(), port, name: node_name.to_owned() };
+        peer_urls(self, port(node_peer_port).map(request))
     }
 
     /// Adds a member that does not vote until it is promoted. Returns all members' peer URLs, keyed by name.
@@ -141,8 +141,8 @@ pub trait Controller: Kvdb {
         node_peer_port: &str,
         node_name: &str,
     ) -> impl Future<Output = Result<BTreeMap<String, Vec<String>>>> + Send {
-        let (host, name, port) = (node_ip.to_owned(), node_name.to_owned(), port(node_peer_port));
-        async move { peer_urls(self, AdminRequest::AddLearner { host, port: port?, name }).await }
+        let request = |port| AdminRequest::AddLearner { host: node_ip.to_owned(), port, name: node_name.to_owned() };
+        peer_urls(self, port(node_peer_port).map(request))
     }
 
     /// Promotes a learner to a voting member once it has caught up. This succeeds even if it is already a voting
@@ -183,15 +183,15 @@ pub trait Controller: Kvdb {
         node_peer_port: &str,
         node_name: &str,
     ) -> impl Future<Output = Result<BTreeMap<String, Vec<String>>>> + Send {
-        let (host, name, port) = (node_ip.to_owned(), node_name.to_owned(), port(node_peer_port));
-        async move { peer_urls(self, AdminRequest::UpdateMember { host, port: port?, name }).await }
+        let request = |port| AdminRequest::UpdateMember { host: node_ip.to_owned(), port, name: node_name.to_owned() };
+        peer_urls(self, port(node_peer_port).map(request))
     }
 
     /// Returns the members and their health, keyed by id. With `compat=portworx`, an unreachable member has no client
     /// URLs, as in Go.
     fn list_members(&self) -> impl Future<Output = Result<BTreeMap<u64, MemberInfo>>> + Send {
         async move {
-            let AdminReply::Members(mut members) = ask(self, AdminRequest::ListMembers { within: None }).await? else {
+            let AdminReply::Members(mut members) = self.admin(AdminRequest::ListMembers { within: None }).await? else {
                 return Err(unexpected());
             };
             if Dialect::of(self).is_go() {
@@ -211,7 +211,7 @@ pub trait Controller: Kvdb {
     /// Returns the endpoints that this handle uses.
     fn get_endpoints(&self) -> impl Future<Output = Result<Vec<String>>> + Send {
         async move {
-            match ask(self, AdminRequest::Endpoints).await? {
+            match self.admin(AdminRequest::Endpoints).await? {
                 AdminReply::Endpoints(endpoints) => Ok(endpoints),
                 _ => Err(unexpected()),
             }
@@ -231,16 +231,12 @@ pub trait Controller: Kvdb {
 
 impl<K: Kvdb + ?Sized> Controller for K {}
 
-async fn ask<K: Kvdb + ?Sized>(kv: &K, request: AdminRequest) -> Result<AdminReply> {
-    kv.admin_opts(request, CallOptions::default()).await
-}
-
 async fn done<K: Kvdb + ?Sized>(kv: &K, request: AdminRequest) -> Result<()> {
-    ask(kv, request).await.map(drop)
+    kv.admin(request).await.map(drop)
 }
 
-async fn peer_urls<K: Kvdb + ?Sized>(kv: &K, request: AdminRequest) -> Result<BTreeMap<String, Vec<String>>> {
-    match ask(kv, request).await? {
+async fn peer_urls<K: Kvdb + ?Sized>(kv: &K, request: Result<AdminRequest>) -> Result<BTreeMap<String, Vec<String>>> {
+    match kv.admin(request?).await? {
         AdminReply::PeerUrls(urls) => Ok(urls),
         _ => Err(unexpected()),
     }

@@ -2,8 +2,7 @@
 
 use super::dialect::Dialect;
 use super::watch::collected;
-use crate::Replay;
-use crate::{KvPair, Kvdb, Result, Revision};
+use crate::{KvPair, Kvdb, Replay, Result, Revision};
 
 /// A callback that receives each replayed update.
 ///
@@ -80,24 +79,14 @@ impl UpdatesCollector {
     /// Fails if a callback returns an error or if updates are missing. See [`crate::UpdatesCollector::replay`].
     pub fn replay_updates<O: Send + Sync>(&self, update_cb: &mut [ReplayCb<'_, O>]) -> Result<Revision> {
         let watched = self.prefix.as_str();
-        let mut replays: Vec<Replay<'_>> = update_cb
-            .iter_mut()
-            .map(|entry| {
-                let (opaque, watch_cb) = (&entry.opaque, &mut entry.watch_cb);
-                let tree = self.dialect.prefix(&entry.prefix).into_owned();
-                Replay {
-                    prefix: String::new(),
-                    after: entry.wait_index,
-                    callback: Box::new(move |pair| {
-                        if self.dialect.covers(&tree, &pair.key) {
-                            watch_cb(watched, opaque, Ok(pair.clone()))
-                        } else {
-                            Ok(())
-                        }
-                    }),
-                }
-            })
-            .collect();
+        let mut replays = Vec::new();
+        for ReplayCb { prefix, wait_index, opaque, watch_cb } in update_cb {
+            let tree = self.dialect.prefix(prefix).into_owned();
+            let callback = move |pair: &KvPair| {
+                if self.dialect.covers(&tree, &pair.key) { watch_cb(watched, opaque, Ok(pair.clone())) } else { Ok(()) }
+            };
+            replays.push(Replay { prefix: String::new(), after: *wait_index, callback: Box::new(callback) });
+        }
         self.collector.replay(&mut replays)
     }
 }

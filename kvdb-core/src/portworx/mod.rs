@@ -111,6 +111,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 
+use crate::types::Requeue;
 use crate::{
     CallOptions, GetOptions, ListOptions, LockOptions, Operation, PutOptions, SnapshotOptions, Target, ext::KvdbExt,
 };
@@ -120,7 +121,6 @@ mod collector;
 mod dialect;
 mod handle;
 mod key;
-mod lock;
 mod names;
 mod tx;
 mod value;
@@ -189,12 +189,9 @@ pub trait Portworx: Kvdb {
     /// Returns `NotFound` if the key does not exist. See also the [common errors](crate::Kvdb#errors).
     fn get(&self, key: &str) -> impl Future<Output = Result<KvPair>> + Send {
         async move {
-            self.get_opts(&stored(self, key), GetOptions::default()).await?.ok_or_else(|| {
-                Error::new(ErrorKind::NotFound, "")
-                    .with_operation(Operation::Get)
-                    .with_key(key)
-                    .with_backend(self.info().backend)
-            })
+            let found = self.get_opts(&stored(self, key), GetOptions::default()).await?;
+            let missing = || Error::new(ErrorKind::NotFound, "").with_operation(Operation::Get).with_key(key);
+            found.ok_or_else(|| missing().with_backend(self.info().backend))
         }
     }
 
@@ -400,7 +397,8 @@ pub trait Portworx: Kvdb {
     ) -> impl Future<Output = Result<KvPair>> + Send {
         let no_condition = (flags - KVTTL).is_empty() && prev_value.is_none();
         let creates = pair.modified_index == Revision::ZERO && (flags.contains(KVModifiedIndex) || no_condition);
-        let (flags, prev_value) = if creates { (flags | KVModifiedIndex, None) } else { (flags, prev_value) };
+        let flags = if creates { flags | KVModifiedIndex } else { flags };
+        let prev_value = prev_value.filter(|_| !creates);
         async move {
             let pair = KvPair { key: stored(self, &pair.key).into_owned(), ..pair.clone() };
             KvdbExt::compare_and_set(self, &pair, flags, prev_value.map(Bytes::copy_from_slice)).await
@@ -495,7 +493,7 @@ pub trait Portworx: Kvdb {
     /// A read-only PostgreSQL server counts as an outage, which that wrapper doesn't detect.
     /// See [`Kvdb::lock_opts`] for other errors.
     fn lock(&self, key: &str) -> impl Future<Output = Result<LockGuard>> + Send {
-        lock::acquire(self, key, LockOptions::default())
+        acquire(self, key, LockOptions::default())
     }
 
     /// Like [`Portworx::lock`], but uses `locker_id` to identify the holder to other processes.
@@ -512,7 +510,7 @@ pub trait Portworx: Kvdb {
     /// # Errors
     /// Returns the same errors as [`Portworx::lock`].
     fn lock_with_id(&self, key: &str, locker_id: &str) -> impl Future<Output = Result<LockGuard>> + Send {
-        lock::acquire(self, key, LockOptions { id: Some(locker_id.to_owned()), ..LockOptions::default() })
+        acquire(self, key, LockOptions { id: Some(locker_id.to_owned()), ..LockOptions::default() })
     }
 
     /// Acquires a lock, waiting at most `lock_try_duration`. If you hold the lock for longer than `lock_hold_duration`,
@@ -536,7 +534,7 @@ pub trait Portworx: Kvdb {
             hold: Some(if lock_hold_duration.is_zero() { Duration::MAX } else { lock_hold_duration }),
             ..LockOptions::default()
         };
-        lock::acquire(self, key, options)
+        acquire(self, key, options)
     }
 
     /// Returns whether a lock is held, along with the holder's id, which is empty if the lock is free.
@@ -641,6 +639,11 @@ async fn write<K: Kvdb + ?Sized>(kv: &K, key: &str, value: Value, ttl: u64, opti
     let value = value.into_bytes().map_err(|error| error.with_operation(options.operation()).with_key(key))?;
     let ttl = Some(ttl).filter(|ttl| *ttl > 0).map(Duration::from_secs);
     kv.put_opts(&stored(kv, key), value, PutOptions { ttl, ..options }).await
+}
+
+/// Acquires a lock. Like the Go library, it queues again after an outage or a lost place in the queue, until the wait is over.
+async fn acquire<K: Kvdb + ?Sized>(kv: &K, key: &str, options: LockOptions) -> Result<LockGuard> {
+    kv.lock_opts(&stored(kv, key), LockOptions { requeue: Some(Requeue::UnlessFailingFast), ..options }).await
 }
 
 /// Lists the pairs below a prefix and applies `pick` to each. It reads page by page, so only the selected data stays in memory.

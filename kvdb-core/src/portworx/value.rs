@@ -6,7 +6,8 @@ use crate::{IntoValue, Result};
 
 /// A value to write. As in portworx/kvdb, strings and bytes are stored as they are, and anything else as JSON.
 ///
-/// Strings, bytes, numbers and `bool` are converted automatically. Use [`Value::json`] for other types.
+/// Strings, bytes, numbers and `bool` are converted automatically, and so is `()`, the equivalent of Go's `nil`, which
+/// becomes JSON `null`. Use [`Value::json`] for other types.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -21,7 +22,7 @@ pub struct Value(Result<Bytes>);
 
 impl Value {
     /// Encodes any serializable value as JSON. If encoding fails, the method that you pass the value to returns
-    /// `Serialization`. Unlike in Go, NaN and infinite numbers do not cause an error and are stored as `null`.
+    /// `Serialization`. As in Go, NaN and infinite numbers cannot be encoded.
     ///
     /// Strings and bytes are encoded too: `Value::json("a")` is stored with quotes, and `Value::from("a")` without.
     #[must_use]
@@ -40,13 +41,6 @@ impl<T: IntoValue> From<T> for Value {
     }
 }
 
-/// Converts `()`, the equivalent of Go's `nil`, to JSON `null`.
-impl From<()> for Value {
-    fn from((): ()) -> Self {
-        Self::json(&())
-    }
-}
-
 macro_rules! as_json {
     ($($plain:ty),*) => {$(
         impl From<$plain> for Value {
@@ -56,7 +50,7 @@ macro_rules! as_json {
         }
     )*};
 }
-as_json!(bool, i8, i16, i32, i64, isize, u8, u16, u32, u64, usize, f32, f64);
+as_json!((), bool, i8, i16, i32, i64, isize, u8, u16, u32, u64, usize, f32, f64);
 
 #[cfg(test)]
 mod tests {

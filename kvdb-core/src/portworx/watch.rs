@@ -7,10 +7,9 @@ use futures_util::{StreamExt, TryStreamExt};
 
 use super::dialect::Dialect;
 use super::key::stored;
-use crate::{CallbackWatch, call_back};
 use crate::{
-    Capabilities, ErrorKind, Event, KvAction, KvPair, Kvdb, OnGap, Result, Revision, Target, Watch, WatchOptions,
-    WatchStart,
+    CallbackWatch, Capabilities, ErrorKind, Event, KvAction, KvPair, Kvdb, OnGap, Result, Revision, Target, Watch,
+    WatchOptions, WatchStart, call_back,
 };
 
 pub(super) async fn watch<K: Kvdb + ?Sized, O: Send + 'static>(
