@@ -7,6 +7,7 @@ use crate::ext::many;
 use crate::ext::writer::Expected;
 pub use crate::monitor::{Monitor, Report};
 use crate::registry::BackendFactory;
+pub use crate::types::stable_hash;
 use crate::{Engine, Error, ErrorKind, Handle, KvPair, Kvdb, LeasedKeys, ListOptions, Options, Result, Revision};
 
 /// The engine's random numbers, which the simulator seeds.
@@ -25,16 +26,11 @@ pub fn comparison_options() -> ListOptions {
     ListOptions { for_backup: true, with_parents: true, ..ListOptions::default() }
 }
 
-/// Returns a hash that is the same in every release.
-#[must_use]
-pub fn stable_hash(bytes: &[u8]) -> u64 {
-    crate::types::stable_hash(bytes)
-}
-
 /// Makes `portworx` the default lock layout on the stores that support it.
 #[must_use]
-pub fn for_portworx(options: Options) -> Options {
-    options.for_portworx()
+pub fn for_portworx(mut options: Options) -> Options {
+    options.is_for_portworx = true;
+    options
 }
 
 /// Checks the endpoint of an embedded store, which would take a URI for a new name and open an empty store.
@@ -88,6 +84,6 @@ pub async fn release_locks(kv: &Handle) {
 }
 
 /// Keeps an option's name out of messages, because it may be part of a secret.
-pub fn conceal_option(options: &mut crate::Options, name: &str) {
+pub fn conceal_option(options: &mut Options, name: &str) {
     options.concealed.insert(name.to_owned());
 }

@@ -64,14 +64,15 @@ pub(crate) struct Outages {
     /// How long a call is retried.
     timeout: Duration,
     /// Locked briefly, and never while the callback runs.
-    state: Mutex<State>,
+    state: Mutex<Reachability>,
     /// Starts a task that probes the store until it replies.
     probe: OnceLock<Box<dyn Fn() + Send + Sync>>,
     /// Set if connecting fails during a reported outage, so that the next connect with the same options continues that outage.
     goes_on: Arc<AtomicBool>,
 }
 
-struct State {
+/// What the detector knows about the store's replies, and what it has reported.
+struct Reachability {
     /// The time of the last reply.
     replied: Instant,
     /// The end of the last pause that the backend has [announced](Gate::expect_pause).
@@ -94,8 +95,9 @@ impl Outages {
         timeout: Duration,
         goes_on: Arc<AtomicBool>,
     ) -> Self {
-        let (now, reported) = (Instant::now(), goes_on.swap(false, Ordering::AcqRel));
-        let state = State {
+        let now = Instant::now();
+        let reported = goes_on.swap(false, Ordering::AcqRel);
+        let state = Reachability {
             replied: now,
             paused_until: now,
             since: reported.then_some(now),
@@ -119,8 +121,7 @@ impl Outages {
     pub(crate) fn set_probe(&self, probe: impl Fn() + Send + Sync + 'static) {
         // `set` fails only on a second call, and a handle is opened only once.
         let _ = self.probe.set(Box::new(probe));
-        let began = self.state.lock().reported;
-        if began {
+        if self.is_ongoing() {
             self.probe_until_reachable();
         }
     }
@@ -137,7 +138,7 @@ impl Outages {
         let result = self.check_while_pending(connect).await;
         if let Err(error) = &result {
             self.note(Instant::now(), Err(error));
-            if self.state.lock().reported {
+            if self.is_ongoing() {
                 self.goes_on.store(true, Ordering::Release);
             }
         }

@@ -33,9 +33,9 @@ impl Gate {
 
     /// Sets up outage reporting from the handle's options. [`Gate::note`] has no effect until you call this.
     pub fn observe(&self, options: &Options) {
-        if let Some(outages) = options.outages() {
+        if let Some(outages) = &options.outages {
             // `set` fails only on a second call, and a handle is opened only once.
-            let _ = self.outages.set(outages);
+            let _ = self.outages.set(Arc::clone(outages));
         }
     }
 

@@ -37,7 +37,8 @@ impl Known {
     fn insert(&mut self, entry: &Entry) -> u64 {
         let mut hasher = DefaultHasher::new();
         hasher.write(&entry.value);
-        let (mut entry, hash) = (entry.clone(), hasher.finish());
+        let hash = hasher.finish();
+        let mut entry = entry.clone();
         if !self.values {
             entry.value = Bytes::new();
         }

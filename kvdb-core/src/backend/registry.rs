@@ -1,6 +1,6 @@
 //! The registry of backends that are linked into this program or registered at run time.
 
-use std::future::Future;
+use std::collections::HashSet;
 use std::pin::Pin;
 use std::sync::Arc;
 
@@ -85,13 +85,11 @@ static REGISTERED: RwLock<Vec<&'static BackendFactory>> = RwLock::new(Vec::new()
 /// Returns `InvalidConfig` if another factory already uses this factory's name or one of its aliases.
 pub fn register(factory: &'static BackendFactory) -> Result<()> {
     let mut added = REGISTERED.write();
-    let submitted = inventory::iter::<Registration>.into_iter().map(|registration| registration.0);
-    for present in submitted.chain(added.iter().copied()) {
+    for present in submitted().chain(added.iter().copied()) {
         if std::ptr::eq(present, factory) {
             return Ok(());
         }
-        let names = std::iter::once(&factory.name).chain(factory.aliases);
-        if let Some(name) = names.into_iter().find(|name| present.has_name(name)) {
+        if let Some(name) = std::iter::once(&factory.name).chain(factory.aliases).find(|name| present.has_name(name)) {
             return Err(clash(name, present, factory));
         }
     }
@@ -105,15 +103,18 @@ pub fn register(factory: &'static BackendFactory) -> Result<()> {
 /// registered at run time.
 #[must_use]
 pub fn factories(linked: &[&'static BackendFactory]) -> Vec<&'static BackendFactory> {
-    let added = REGISTERED.read();
-    let submitted = inventory::iter::<Registration>.into_iter().map(|registration| registration.0);
-    let mut all: Vec<&'static BackendFactory> = Vec::new();
-    for factory in linked.iter().copied().chain(submitted).chain(added.iter().copied()) {
-        if !all.iter().any(|known| std::ptr::eq(*known, factory)) {
-            all.push(factory);
-        }
-    }
-    all.sort_by_key(|factory| factory.name);
+    distinct(linked.iter().copied().chain(submitted()).chain(REGISTERED.read().iter().copied()), |factory| factory.name)
+}
+
+fn submitted() -> impl Iterator<Item = &'static BackendFactory> {
+    inventory::iter::<Registration>.into_iter().map(|registration| registration.0)
+}
+
+/// Returns each of the factories once, sorted by name.
+pub(crate) fn distinct<F>(factories: impl Iterator<Item = &'static F>, name: fn(&F) -> &str) -> Vec<&'static F> {
+    let mut seen = HashSet::new();
+    let mut all: Vec<_> = factories.filter(|factory| seen.insert(std::ptr::from_ref(*factory))).collect();
+    all.sort_by_key(|factory| name(factory));
     all
 }
 
@@ -136,10 +137,8 @@ pub fn find(name: &str, linked: &[&'static BackendFactory]) -> Result<&'static B
         (None, _) => {
             let known = all.iter().map(|factory| factory.name).collect::<Vec<_>>().join(", ");
             let known = if known.is_empty() { "none".to_owned() } else { known };
-            Err(Error::new(
-                ErrorKind::UnknownBackend,
-                format!("`{}` is not linked in; linked are: {known}", name.escape_debug()),
-            ))
+            let message = format!("`{}` is not linked in; linked are: {known}", name.escape_debug());
+            Err(Error::new(ErrorKind::UnknownBackend, message))
         }
     }
 }

@@ -111,7 +111,7 @@ impl Engine {
         let may_use_go_locks = options.get("lock_layout").is_none()
             && LockLayout::Portworx.check(backend.capabilities()).is_ok()
             && backend.details().iter().all(|(name, _)| *name != crate::backend::details::PORTWORX_LOCKS_BLOCK_KEYS);
-        let implies_go_locks = may_use_go_locks && options.is_for_portworx() && common.compat != Compat::Portworx;
+        let implies_go_locks = may_use_go_locks && options.is_for_portworx && common.compat != Compat::Portworx;
         if implies_go_locks || (may_use_go_locks && common.compat == Compat::Portworx) {
             common.lock_layout = LockLayout::Portworx;
         }

@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 use std::fmt;
+use std::mem::DropGuard;
 use std::sync::Arc;
 
 use parking_lot::{Condvar, Mutex};
@@ -50,7 +51,7 @@ pub fn call_back(
             .with_operation(Operation::Watch)
             .with_source(source)
     })?;
-    let gate = Arc::new(Gate::default());
+    let gate = Arc::new(CallGate::default());
     let task = runtime.spawn(drive(watch, callback, Arc::clone(&gate))).abort_handle();
     Ok(CallbackWatch { gate, task })
 }
@@ -60,7 +61,7 @@ pub fn call_back(
 #[derive(Clone)]
 #[must_use = "dropping it does not stop the watch; keep it to call `cancel`"]
 pub struct CallbackWatch {
-    gate: Arc<Gate>,
+    gate: Arc<CallGate>,
     task: AbortHandle,
 }
 
@@ -75,18 +76,18 @@ impl CallbackWatch {
     /// If you call this method from inside any watch's callback, it does not block. A call to the callback that is
     /// already in progress runs to completion, and is the last one.
     pub fn cancel(&self) {
-        self.gate.state.lock().cancelled = true;
+        self.gate.status.lock().cancelled = true;
         self.task.abort();
         if INSIDE.get() {
             return;
         }
-        self.gate.idle.wait_while(&mut self.gate.state.lock(), |state| state.calling);
+        self.gate.idle.wait_while(&mut self.gate.status.lock(), |status| status.calling);
     }
 
     /// Returns `true` if the watch has ended or been cancelled, so the callback will not be called again.
     #[must_use]
     pub fn is_finished(&self) -> bool {
-        self.gate.state.lock().cancelled || self.task.is_finished()
+        self.gate.status.lock().cancelled || self.task.is_finished()
     }
 }
 
@@ -104,45 +105,38 @@ thread_local! {
 
 /// Synchronizes callback calls with cancellation. The lock is held only to change a flag, never while the callback runs.
 #[derive(Debug, Default)]
-struct Gate {
-    state: Mutex<State>,
+struct CallGate {
+    status: Mutex<CallStatus>,
     /// Notified when a call has ended.
     idle: Condvar,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct CallStatus {
     cancelled: bool,
     calling: bool,
 }
 
-impl Gate {
-    /// Begins a call. Returns `None` if the watch was cancelled.
-    fn enter(&self) -> Option<Call<'_>> {
-        let mut state = self.state.lock();
-        if state.cancelled {
+impl CallGate {
+    /// Runs one call of the callback. Returns `None`, without running it, if the watch was cancelled.
+    fn run<T>(&self, call: impl FnOnce() -> T) -> Option<T> {
+        let mut status = self.status.lock();
+        if status.cancelled {
             return None;
         }
-        state.calling = true;
-        Some(Call { gate: self, outer: INSIDE.replace(true) })
+        status.calling = true;
+        drop(status);
+        // The guard ends the call even if the callback panics.
+        let _ending = DropGuard::new(INSIDE.replace(true), |was_inside| {
+            INSIDE.set(was_inside);
+            self.status.lock().calling = false;
+            self.idle.notify_all();
+        });
+        Some(call())
     }
 }
 
-/// A running call. It ends when this is dropped, even if the callback panics.
-struct Call<'a> {
-    gate: &'a Gate,
-    outer: bool,
-}
-
-impl Drop for Call<'_> {
-    fn drop(&mut self) {
-        INSIDE.set(self.outer);
-        self.gate.state.lock().calling = false;
-        self.gate.idle.notify_all();
-    }
-}
-
-async fn drive<C>(mut watch: Watch, mut callback: C, gate: Arc<Gate>)
+async fn drive<C>(mut watch: Watch, mut callback: C, gate: Arc<CallGate>)
 where
     C: FnMut(Result<KvPair>) -> Result<()> + Send + 'static,
 {
@@ -178,17 +172,12 @@ where
 }
 
 /// Calls the callback once, and hands it back along with its result. Returns `None` if the watch was cancelled.
-async fn call<C>(mut callback: C, gate: &Arc<Gate>, change: Result<KvPair>) -> Option<(C, Result<()>)>
+async fn call<C>(mut callback: C, gate: &Arc<CallGate>, change: Result<KvPair>) -> Option<(C, Result<()>)>
 where
     C: FnMut(Result<KvPair>) -> Result<()> + Send + 'static,
 {
     let gate = Arc::clone(gate);
-    let call = move || {
-        let call = gate.enter()?;
-        let returned = callback(change);
-        drop(call);
-        Some((callback, returned))
-    };
+    let call = move || gate.run(|| callback(change)).map(|returned| (callback, returned));
     run_blocking_callback(call).await.flatten()
 }
 

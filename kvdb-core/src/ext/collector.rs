@@ -42,12 +42,12 @@ const MOST_BYTES: usize = 64 << 20;
 /// ```
 pub struct UpdatesCollector {
     task: AbortOnDropHandle<()>,
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<Collected>>,
     slashes: Slashes,
 }
 
 #[derive(Debug)]
-struct State {
+struct Collected {
     /// The revision up to which all updates were collected.
     reached: Revision,
     updates: Vec<KvPair>,
@@ -57,7 +57,7 @@ struct State {
     error: Option<Error>,
 }
 
-impl State {
+impl Collected {
     /// Makes all collected updates available for replay.
     fn complete(&mut self) {
         let revisions = self.updates.iter().skip(self.complete).map(|pair| pair.modified_index);
@@ -117,7 +117,8 @@ impl UpdatesCollector {
         let runtime = runtime.map_err(|_| Error::invalid("a collector needs a tokio runtime: create it in one"))?;
         let watch = watch.await?;
         let reached = after.unwrap_or_else(|| watch.revision());
-        let state = Arc::new(Mutex::new(State { reached, updates: Vec::new(), complete: 0, bytes: 0, error: None }));
+        let state =
+            Arc::new(Mutex::new(Collected { reached, updates: Vec::new(), complete: 0, bytes: 0, error: None }));
         let is_ordered = kv.capabilities().contains(Capabilities::ORDERED_UPDATES);
         let task = runtime.spawn(collect(watch, is_ordered, Arc::clone(&state)));
         Ok(Self { state, task: AbortOnDropHandle::new(task), slashes: kv.info().slashes })
@@ -158,7 +159,7 @@ impl UpdatesCollector {
     }
 }
 
-async fn collect(mut watch: Watch, is_ordered: bool, state: Arc<Mutex<State>>) {
+async fn collect(mut watch: Watch, is_ordered: bool, state: Arc<Mutex<Collected>>) {
     loop {
         // With ORDERED_UPDATES, the events of a transaction arrive without a wait between them. On other stores, `Progress`
         // ends each group of events (contract 7.6).

@@ -41,18 +41,18 @@ struct Pair {
     created_revision: Revision,
     #[serde(alias = "modified_index")]
     modified_revision: Revision,
-    #[serde(skip_serializing_if = "Option::is_none", default)]
+    #[serde(skip_serializing_if = "Option::is_none")]
     version: Option<u64>,
     /// The TTL in milliseconds. It is present only if the listing reported a TTL for the key.
-    #[serde(skip_serializing_if = "Option::is_none", default)]
+    #[serde(skip_serializing_if = "Option::is_none")]
     ttl: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none", default)]
+    #[serde(skip_serializing_if = "Option::is_none")]
     lease: Option<String>,
     /// When the key expires, in milliseconds since 1970.
-    #[serde(skip_serializing_if = "Option::is_none", default)]
+    #[serde(skip_serializing_if = "Option::is_none")]
     expires_at: Option<u64>,
     /// The flags with which another program has written the key to Consul.
-    #[serde(skip_serializing_if = "Option::is_none", default)]
+    #[serde(skip_serializing_if = "Option::is_none")]
     flags: Option<u64>,
 }
 
@@ -411,11 +411,10 @@ impl<'de> Visitor<'de> for &mut Reader<'_> {
             self.accept::<_, A::Error>(header.check())?;
         }
         self.header.version = header.version;
-        FIELDS
-            .iter()
-            .take(REQUIRED)
-            .find(|field| !seen.contains(field))
-            .map_or(Ok(()), |field| Err(de::Error::missing_field(field)))
+        match FIELDS.iter().take(REQUIRED).find(|field| !seen.contains(field)) {
+            Some(missing) => Err(de::Error::missing_field(missing)),
+            None => Ok(()),
+        }
     }
 }
 

@@ -70,11 +70,9 @@ impl Follow {
                         self.watch = Some(watch);
                         return Ok(Step::Begin);
                     }
-                    Err(error) => {
-                        self.breaks(error)?;
-                        continue;
-                    }
+                    Err(error) => self.breaks(error)?,
                 }
+                continue;
             };
             match watch.next().await {
                 Some(Ok(event)) => return Ok(Step::Event(event)),

@@ -30,18 +30,15 @@ const TTLS_PER_PART: usize = 16;
 /// The write or the deletion of one key.
 #[derive(Clone, Debug)]
 pub struct Change {
-    #[doc(hidden)]
+    /// The key, relative to the domain.
     pub key: String,
     /// `None` deletes the key.
-    #[doc(hidden)]
     pub value: Option<Value>,
-    #[doc(hidden)]
+    /// The state in which the key must be.
     pub expected: Expected,
     /// A condition on another key.
-    #[doc(hidden)]
     pub requires: Option<Box<Compare>>,
     /// The size of the key and the value that the change replaces, or zero if that is unknown.
-    #[doc(hidden)]
     pub replaced_bytes: usize,
 }
 
@@ -143,13 +140,12 @@ impl Expected {
 }
 
 impl Change {
-    #[doc(hidden)]
+    /// Creates a change that has no condition on another key.
     pub const fn new(key: String, value: Option<Value>, expected: Expected) -> Self {
         Self { key, value, expected, requires: None, replaced_bytes: 0 }
     }
 
     /// Returns the value that the key has after this change.
-    #[doc(hidden)]
     pub fn written(&self) -> Option<&Value> {
         self.value.as_ref().filter(|value| !matches!(value.end, End::Passed))
     }

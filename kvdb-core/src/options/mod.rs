@@ -116,7 +116,7 @@ pub struct Options {
     /// Whether these options are for a backend or wrapper that makes no network connections.
     is_local: bool,
     /// Whether `kvdb::portworx::new` is opening the store.
-    is_for_portworx: bool,
+    pub(crate) is_for_portworx: bool,
     /// The file from which the password was read.
     password_file: Option<PathBuf>,
     on_fatal: Option<FatalCallback>,
@@ -124,8 +124,8 @@ pub struct Options {
     /// Set if a connect failed during an outage for which the callback has received `Began`. The next connect with these
     /// options then reports the end of that outage.
     outage_goes_on: Arc<AtomicBool>,
-    /// The outage detector of the handle that is being opened.
-    outages: Option<Arc<Outages>>,
+    /// The outage detector of the handle that is being opened, so that the backend can report to it.
+    pub(crate) outages: Option<Arc<Outages>>,
 }
 
 impl Options {
@@ -324,16 +324,6 @@ impl Options {
         Arc::new(Outages::new(store, self.outage_callback(), timeout, Arc::clone(&self.outage_goes_on)))
     }
 
-    /// Attaches the new handle's outage detector, so that the backend can report to it.
-    pub(crate) fn observed(mut self, outages: Arc<Outages>) -> Self {
-        self.outages = Some(outages);
-        self
-    }
-
-    pub(crate) fn outages(&self) -> Option<Arc<Outages>> {
-        self.outages.clone()
-    }
-
     /// Returns an option's unparsed value, or `None` if it has not been set.
     ///
     /// ```
@@ -401,14 +391,6 @@ impl Options {
     #[must_use]
     pub fn for_local_use(&self) -> Self {
         Self { is_local: true, ..self.clone() }
-    }
-
-    pub(crate) fn for_portworx(self) -> Self {
-        Self { is_for_portworx: true, ..self }
-    }
-
-    pub(crate) const fn is_for_portworx(&self) -> bool {
-        self.is_for_portworx
     }
 
     /// Parses the options that all stores accept.

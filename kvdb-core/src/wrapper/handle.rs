@@ -45,7 +45,7 @@ struct Inner {
     changing: Mutex<()>,
 }
 
-/// The engine wrapped in all of the handle's wrappers, and the list of those wrappers in the order they were added.
+/// The engine wrapped in all of the handle's wrappers, and the list of those wrappers, starting with the one closest to the store.
 #[derive(Debug)]
 pub(super) struct Stack {
     pub(super) kvdb: Arc<dyn Kvdb>,
@@ -53,18 +53,17 @@ pub(super) struct Stack {
 }
 
 impl Stack {
-    fn fold(base: &Arc<Engine>, wrappers: Vec<Arc<dyn Wrapper>>) -> Self {
-        let mut order = wrappers.clone();
-        order.sort_by_key(|wrapper| wrapper.placement());
-        let kvdb = order.into_iter().fold(Arc::clone(base) as Arc<dyn Kvdb>, |inner, wrapper| wrapper.wrap(inner));
+    fn fold(base: &Arc<Engine>, mut wrappers: Vec<Arc<dyn Wrapper>>) -> Self {
+        // The sort is stable, so wrappers with the same placement stay in the order in which they were added.
+        wrappers.sort_by_key(|wrapper| wrapper.placement());
+        let kvdb =
+            wrappers.iter().cloned().fold(Arc::clone(base) as Arc<dyn Kvdb>, |inner, wrapper| wrapper.wrap(inner));
         Self { kvdb, wrappers }
     }
 
     /// Returns the wrappers' names, starting with the one closest to the store.
     pub(super) fn names(&self) -> Vec<&'static str> {
-        let mut wrappers: Vec<_> = self.wrappers.iter().collect();
-        wrappers.sort_by_key(|wrapper| wrapper.placement());
-        wrappers.into_iter().map(|wrapper| wrapper.name()).collect()
+        self.wrappers.iter().map(|wrapper| wrapper.name()).collect()
     }
 }
 
@@ -100,7 +99,9 @@ impl Handle {
         present_runtime()?;
         Engine::check_options(factory.name, domain, options)?;
         let outages = options.detect_outages(factory.name);
-        let connecting = (factory.connect)(endpoints, options.clone().observed(Arc::clone(&outages)));
+        let mut for_backend = options.clone();
+        for_backend.outages = Some(Arc::clone(&outages));
+        let connecting = (factory.connect)(endpoints, for_backend);
         // Opening a large file can take a while, which must not be logged as an outage. Observe the connect only if there
         // is a callback.
         let backend = match options.outage_callback() {
@@ -152,8 +153,12 @@ impl Handle {
         let store = Arc::downgrade(&base);
         let runtime = present_runtime()?;
         outages.set_probe(move || drop(runtime.spawn(until_reachable(Weak::clone(&store)))));
-        let stack = ArcSwap::from_pointee(Stack::fold(&base, Vec::new()));
-        Ok(Self { inner: Arc::new(Inner { outages, base, stack, changing: Mutex::new(()) }) })
+        Ok(Self::new(outages, base, Vec::new()))
+    }
+
+    fn new(outages: Arc<Outages>, base: Arc<Engine>, wrappers: Vec<Arc<dyn Wrapper>>) -> Self {
+        let stack = ArcSwap::from_pointee(Stack::fold(&base, wrappers));
+        Self { inner: Arc::new(Inner { outages, base, stack, changing: Mutex::new(()) }) }
     }
 
     #[doc(hidden)]
@@ -224,14 +229,9 @@ impl Handle {
     pub fn remove_wrapper(&self, name: &str) -> Result<()> {
         let _changing = self.inner.changing.lock();
         let mut wrappers = self.top().wrappers.clone();
-        let place = match wrappers.iter().position(|present| present.name() == name) {
-            Some(place) => Some(place),
-            None => {
-                let name = find(name)?.name;
-                wrappers.iter().position(|present| present.name() == name)
-            }
-        };
-        if let Some(place) = place {
+        let is_active = wrappers.iter().any(|present| present.name() == name);
+        let name = if is_active { name } else { find(name)?.name };
+        if let Some(place) = wrappers.iter().position(|present| present.name() == name) {
             let removed = wrappers.remove(place);
             self.inner.stack.store(Arc::new(Stack::fold(&self.inner.base, wrappers)));
             removed.removed();
@@ -322,12 +322,8 @@ impl Handle {
     /// Returns a handle to the same engine without the outermost wrapper, or `None` if there is no wrapper.
     pub(crate) fn below_outermost(&self) -> Option<Self> {
         let mut wrappers = self.top().wrappers.clone();
-        wrappers.sort_by_key(|wrapper| wrapper.placement());
         wrappers.pop()?;
-        let base = Arc::clone(&self.inner.base);
-        let stack = ArcSwap::from_pointee(Stack::fold(&base, wrappers));
-        let outages = Arc::clone(&self.inner.outages);
-        Some(Self { inner: Arc::new(Inner { outages, base, stack, changing: Mutex::new(()) }) })
+        Some(Self::new(Arc::clone(&self.inner.outages), Arc::clone(&self.inner.base), wrappers))
     }
 
     /// Returns the engine if there are no wrappers.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use parking_lot::RwLock;
 
 use super::Wrapper;
+use crate::registry::distinct;
 use crate::{Error, ErrorKind, Kvdb, Options, Result};
 
 /// A function that creates a wrapper from its options.
@@ -93,14 +94,7 @@ pub fn wrapper_factories() -> Vec<&'static WrapperFactory> {
 
 fn with_linked(added: &[&'static WrapperFactory]) -> Vec<&'static WrapperFactory> {
     let submitted = inventory::iter::<WrapperRegistration>.into_iter().map(|registration| registration.0);
-    let mut all: Vec<&'static WrapperFactory> = Vec::new();
-    for factory in submitted.chain(added.iter().copied()) {
-        if !all.iter().any(|known| std::ptr::eq(*known, factory)) {
-            all.push(factory);
-        }
-    }
-    all.sort_by_key(|factory| factory.name);
-    all
+    distinct(submitted.chain(added.iter().copied()), |factory| factory.name)
 }
 
 /// Returns the first wrapper with this name or alias.

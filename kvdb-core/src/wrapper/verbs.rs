@@ -1,12 +1,11 @@
 //! Implements [`Kvdb`] for the handle: every call goes to the outermost wrapper.
 
-use std::future::Future;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 
 use super::Handle;
 use crate::engine::Wrapped;
@@ -17,7 +16,7 @@ use crate::{
 };
 
 /// The type that an async method of the trait returns after `async_trait` has expanded it.
-type CallFuture<'f, T> = Pin<Box<dyn Future<Output = Result<T>> + Send + 'f>>;
+type CallFuture<'f, T> = BoxFuture<'f, Result<T>>;
 
 #[async_trait]
 #[deny(clippy::missing_trait_methods)]
@@ -42,13 +41,11 @@ impl Kvdb for Handle {
         's: 'f,
         'k: 'f,
     {
-        match self.bare() {
-            Some(engine) => engine.get_opts(key, options),
-            None => {
-                let top = self.top();
-                Box::pin(async move { top.kvdb.get_opts(key, options).await })
-            }
+        if let Some(engine) = self.bare() {
+            return engine.get_opts(key, options);
         }
+        let top = self.top();
+        Box::pin(async move { top.kvdb.get_opts(key, options).await })
     }
 
     async fn list_opts(&self, target: Target<'_>, options: ListOptions) -> Result<Pages> {
@@ -60,13 +57,11 @@ impl Kvdb for Handle {
         's: 'f,
         'k: 'f,
     {
-        match self.bare() {
-            Some(engine) => engine.put_opts(key, value, options),
-            None => {
-                let top = self.top();
-                Box::pin(async move { top.kvdb.put_opts(key, value, options).await })
-            }
+        if let Some(engine) = self.bare() {
+            return engine.put_opts(key, value, options);
         }
+        let top = self.top();
+        Box::pin(async move { top.kvdb.put_opts(key, value, options).await })
     }
 
     async fn delete_opts(&self, target: Target<'_>, options: DeleteOptions) -> Result<Deleted> {

@@ -4,7 +4,6 @@
 //! as a timeout or a watch's starting point, the last value you set is used.
 
 use std::fmt;
-use std::future::Future;
 use std::pin::Pin;
 
 use crate::{Error, Result};

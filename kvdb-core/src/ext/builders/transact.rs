@@ -1,4 +1,3 @@
-use std::future::{Future, IntoFuture};
 use std::pin::Pin;
 use std::time::Duration;
 
