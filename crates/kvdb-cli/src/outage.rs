@@ -11,8 +11,8 @@ use serde_json::json;
 use tokio::time::{sleep, timeout};
 
 use crate::failure::Failure;
-use crate::output::{Output, note, print_error};
-use crate::store::{Context, close, describe};
+use crate::output::{note, print_error};
+use crate::store::{Context, describe};
 
 /// How long printing a line may take.
 const PRINT_TIMEOUT: Duration = Duration::from_millis(200);
@@ -94,14 +94,9 @@ pub(crate) async fn outlast<T>(limit: Duration, call: impl AsyncFn() -> Result<T
     outcome
 }
 
-/// Like [`Context::with_store`], but waits up to `limit` for the store to start, since an etcd login needs the server.
-pub(crate) async fn with_store<T>(
-    context: &Context,
-    limit: Duration,
-    work: impl AsyncFnOnce(&Handle, Output) -> Result<T, Failure>,
-) -> Result<T, Failure> {
-    let kv = outlast(limit, async || context.open().await).await?;
-    close(&kv, work(&kv, context.out).await).await
+/// Like [`Context::kv`], but waits up to `limit` for the store to start, since an etcd login needs the server.
+pub(crate) async fn open(context: &Context, limit: Duration) -> Result<&Handle, Failure> {
+    outlast(limit, async || context.kv().await).await
 }
 
 fn began(store: &str, error: &Error, left: Option<Duration>) -> String {

@@ -21,7 +21,7 @@ use crate::key;
 pub(crate) static NOTES_ARE_JSON: AtomicBool = AtomicBool::new(false);
 
 /// Stdout, and how to print to it.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Output {
     json: bool,
     colors: bool,
@@ -37,10 +37,6 @@ pub(crate) enum Color {
 }
 
 impl Output {
-    /// Text without colors.
-    #[cfg(test)]
-    pub(crate) const PLAIN: Self = Self { json: false, colors: false };
-
     pub(crate) fn new(json: bool) -> Self {
         // https://no-color.org: any non-empty value disables colors.
         let no_color = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());

@@ -3,13 +3,13 @@
 use std::ffi::OsString;
 use std::io::Write as _;
 use std::process::ExitCode;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use kvdb::Retry;
 
 use crate::cli::{self, Cli};
+use crate::commands::Command;
 use crate::failure::{Failure, error_json};
 use crate::job::supervisor;
 use crate::output::{NOTES_ARE_JSON, Output, cannot_write, note, print_error};
@@ -26,18 +26,18 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     if let Some(code) = supervisor::run(&arguments) {
         return code;
     }
-    let cli = match cli::parse(&arguments) {
+    let Cli { store, store_is_argument, domain, timeout, log, json, command } = match cli::parse(&arguments) {
         Ok(cli) => cli,
         Err(error) => return print_usage(&error, arguments.iter().any(|text| text == "--json")),
     };
-    let json = cli.json;
     NOTES_ARE_JSON.store(json, Ordering::Relaxed);
-    let hint = Arc::default();
-    let failure = execute(cli, Arc::clone(&hint)).err();
+    let out = Output::new(json);
+    let mut context = Context { store, store_is_argument, domain, timeout, log, out, ..Context::default() };
+    let failure = execute(command, &mut context).err();
     let message = failure.as_ref().and_then(Failure::message);
     if json {
         let mut document = message.and(failure.as_ref()).map(Failure::json);
-        if let Some(hint) = hint.get() {
+        if let Some(hint) = context.hint.get() {
             document.get_or_insert_default()["hint"] = hint.as_str().into();
         }
         if let Some(document) = document {
@@ -60,8 +60,8 @@ pub fn check_arguments(arguments: &[OsString]) -> Result<(), clap::Error> {
     cli::parse(arguments).map(drop)
 }
 
-fn execute(cli: Cli, hint: Arc<OnceLock<String>>) -> Result<(), Failure> {
-    if cli.domain.as_ref().is_some_and(|domain| domain.trim().is_empty()) {
+fn execute(command: Command, context: &mut Context) -> Result<(), Failure> {
+    if context.domain.as_ref().is_some_and(|domain| domain.trim().is_empty()) {
         return Err(Failure::Usage("--domain is empty: name a domain, or leave the option out".to_owned()));
     }
     // Use two threads, so that keep-alives continue while one thread is blocked on a terminal or a child process.
@@ -70,24 +70,12 @@ fn execute(cli: Cli, hint: Arc<OnceLock<String>>) -> Result<(), Failure> {
         .enable_all()
         .build()
         .map_err(|error| Failure::Io("cannot start".to_owned(), error))?;
-    let uses_file = Arc::new(AtomicBool::new(false));
-    let context = Context {
-        store: store(&cli)?,
-        store_is_argument: cli.store_is_argument,
-        domain: cli.domain,
-        timeout: cli.timeout,
-        log: cli.log,
-        missing_file: cli.command.missing_file(),
-        outlasts_outages: cli.command.outlasts_outages(),
-        coordinates: cli.command.coordinates(),
-        reads_once: cli.command.reads_once(),
-        out: Output::new(cli.json),
-        subject: cli.command.subject(),
-        hint,
-        uses_file: Arc::clone(&uses_file),
-    };
-    let outcome = runtime.block_on(cli.command.run(context));
-    if uses_file.load(Ordering::Relaxed) {
+    context.store = store(context, &command)?;
+    let outcome = runtime.block_on(async {
+        let outcome = command.run(context).await;
+        context.close(outcome).await
+    });
+    if context.uses_file.load(Ordering::Relaxed) {
         // If closing the file has timed out, it may still lack writes that we have reported. This waits for them.
         drop(runtime);
     } else {
@@ -97,20 +85,18 @@ fn execute(cli: Cli, hint: Arc<OnceLock<String>>) -> Result<(), Failure> {
 }
 
 /// Returns the URI of `--store` or KVDB_URL; `None` for the default store.
-fn store(cli: &Cli) -> Result<Option<String>, Failure> {
+fn store(context: &Context, command: &Command) -> Result<Option<String>, Failure> {
     let refuse = |text: &str| Err(Failure::Usage(text.to_owned()));
-    match cli.store.clone() {
-        Some(uri) if !uri.trim().is_empty() && cli.store_is_argument => Ok(Some(uri)),
+    match context.store.clone() {
+        Some(uri) if !uri.trim().is_empty() && context.store_is_argument => Ok(Some(uri)),
         Some(uri) if !uri.trim().is_empty() => Ok(Some(child::without_overridden(
             uri,
-            &[("domain", cli.domain.is_some()), ("timeout", cli.timeout.is_some())],
+            &[("domain", context.domain.is_some()), ("timeout", context.timeout.is_some())],
         ))),
-        Some(_) if cli.store_is_argument => {
+        Some(_) if context.store_is_argument => {
             refuse("--store is empty: name a store, or leave the option out to use ./kvdb.redb")
         }
-        Some(_) if cli.command.uses_store() => {
-            refuse("KVDB_URL is empty: name a store, or unset it to use ./kvdb.redb")
-        }
+        Some(_) if command.uses_store() => refuse("KVDB_URL is empty: name a store, or unset it to use ./kvdb.redb"),
         _ => Ok(None),
     }
 }

@@ -7,7 +7,6 @@ use kvdb::backend::BackendFactory;
 use kvdb::{Capabilities, Limits};
 use serde_json::{Value, json};
 
-use super::Run;
 use crate::failure::Failure;
 use crate::layout;
 use crate::output::milliseconds;
@@ -26,10 +25,8 @@ pub(crate) struct Backends {
     markdown: bool,
 }
 
-impl Run for Backends {
-    const USES_STORE: bool = false;
-
-    async fn run(self, context: Context) -> Result<(), Failure> {
+impl Backends {
+    pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let backends = kvdb::backends();
         if context.out.is_json() {
             return backends.iter().try_for_each(|backend| context.out.line(&backend_json(backend).to_string()));

@@ -4,7 +4,6 @@ use clap::Args;
 use kvdb::prelude::*;
 use serde_json::json;
 
-use super::Run;
 use crate::failure::Failure;
 use crate::store::{Context, close};
 
@@ -25,10 +24,9 @@ pub(crate) struct Backup {
     file: PathBuf,
 }
 
-impl Run for Backup {
-    const READS_ONCE: bool = true;
-
-    async fn run(self, context: Context) -> Result<(), Failure> {
+impl Backup {
+    pub(super) async fn run(self, context: &mut Context) -> Result<(), Failure> {
+        context.reads_once = true;
         if self.file.as_os_str() == "-" {
             let message = "a backup cannot be written to stdout; name a file, or use `kvdb snapshot` to print the keys";
             return Err(Failure::Usage(message.to_owned()));

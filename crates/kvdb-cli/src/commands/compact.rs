@@ -3,7 +3,6 @@ use kvdb::prelude::*;
 use kvdb::{Capabilities, ListOptions};
 use serde_json::json;
 
-use super::Run;
 use crate::arguments;
 use crate::failure::Failure;
 use crate::store::Context;
@@ -26,27 +25,24 @@ pub(crate) struct Compact {
     whole_store: bool,
 }
 
-impl Run for Compact {
-    async fn run(self, context: Context) -> Result<(), Failure> {
-        context
-            .with_store(async |kv, out| {
-                let has_domain = !kv.info().domain.is_empty();
-                if has_domain && !self.whole_store && kv.capabilities().contains(Capabilities::COMPACT) {
-                    let message = "all domains share one history, so this would also delete that of the others; add \
-                                   --whole-store to do it";
-                    return Err(Failure::Usage(message.to_owned()));
-                }
-                let revision = match self.revision {
-                    Some(revision) => Revision::new(revision),
-                    None => current_revision(kv).await?,
-                };
-                kv.compact(revision).await?;
-                out.print(
-                    || json!({ "compacted": true, "revision": revision }),
-                    || format!("compacted to revision {revision}"),
-                )
-            })
-            .await
+impl Compact {
+    pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
+        let kv = context.kv().await?;
+        let has_domain = !kv.info().domain.is_empty();
+        if has_domain && !self.whole_store && kv.capabilities().contains(Capabilities::COMPACT) {
+            let message = "all domains share one history, so this would also delete that of the others; add \
+                           --whole-store to do it";
+            return Err(Failure::Usage(message.to_owned()));
+        }
+        let revision = match self.revision {
+            Some(revision) => Revision::new(revision),
+            None => current_revision(kv).await?,
+        };
+        kv.compact(revision).await?;
+        context.out.print(
+            || json!({ "compacted": true, "revision": revision }),
+            || format!("compacted to revision {revision}"),
+        )
     }
 }
 

@@ -1,7 +1,6 @@
 use clap::Args;
 use clap_complete::Shell;
 
-use super::Run;
 use crate::cli;
 use crate::failure::Failure;
 use crate::store::Context;
@@ -22,10 +21,8 @@ pub(crate) struct Completions {
     shell: Shell,
 }
 
-impl Run for Completions {
-    const USES_STORE: bool = false;
-
-    async fn run(self, context: Context) -> Result<(), Failure> {
+impl Completions {
+    pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let mut script = Vec::new();
         clap_complete::generate(self.shell, &mut cli::command(), "kvdb", &mut script);
         match self.shell {

@@ -4,7 +4,6 @@ use kvdb::recipes::{Transfer, TransferProgress};
 use serde_json::json;
 use tokio::sync::watch;
 
-use super::Run;
 use crate::empty_directory;
 use crate::failure::Failure;
 use crate::key;
@@ -43,8 +42,8 @@ pub(super) struct Keys {
     force: bool,
 }
 
-impl Run for Cp {
-    async fn run(self, context: Context) -> Result<(), Failure> {
+impl Cp {
+    pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         self.keys.transfer(context, "copied", Transfer::copy).await
     }
 }
@@ -52,41 +51,39 @@ impl Run for Cp {
 impl Keys {
     pub(super) async fn transfer(
         self,
-        context: Context,
+        context: &Context,
         done: &str,
         run: impl AsyncFnOnce(Transfer) -> Result<kvdb::recipes::Transferred>,
     ) -> Result<(), Failure> {
         let of = if self.tree { Transfer::tree } else { Transfer::key };
-        context
-            .with_store(async |kv, out| {
-                let (mut signals, bar) = (Signals::listen()?, progress_bar(Some(0), "keys"));
-                let (shown, (sender, last)) = (bar.clone(), watch::channel(None));
-                let transfer =
-                    of(kv, &self.from, &self.target(kv)).overwrite(self.force).resume().on_progress(move |step| {
-                        // For a move, the bar fills twice: once for the copies and once for the deletions.
-                        shown.set_length(step.keys);
-                        shown.set_position(if step.copied < step.keys { step.copied } else { step.deleted });
-                        sender.send_replace(Some(*step));
-                    });
-                let result =
-                    signals.interrupt(async { run(transfer).await.map_err(|error| self.explain(error)) }).await;
-                bar.finish_and_clear();
-                if signals.received {
-                    note(&format!("interrupted{}; run the same command again to continue", state(*last.borrow())));
-                }
-                if self.tree && matches!(&result, Err(Failure::Store(error)) if *error == ErrorKind::NotFound) {
-                    empty_directory::explain(&context, &[kv], &self.from, "leave out --tree").await;
-                }
-                let result = result?;
-                if !result.is_atomic && !out.is_json() {
-                    note("the keys did not fit into one transaction, so they were copied first, in several steps");
-                }
-                out.print(
-                    || json!({ done: result.keys, "atomic": result.is_atomic }),
-                    || format!("{done} {}", count_keys(result.keys)),
-                )
-            })
-            .await
+        let kv = context.kv().await?;
+        let out = context.out;
+        let mut signals = Signals::listen()?;
+        let bar = progress_bar(Some(0), "keys");
+        let shown = bar.clone();
+        let (sender, last) = watch::channel(None);
+        let transfer = of(kv, &self.from, &self.target(kv)).overwrite(self.force).resume().on_progress(move |step| {
+            // For a move, the bar fills twice: once for the copies and once for the deletions.
+            shown.set_length(step.keys);
+            shown.set_position(if step.copied < step.keys { step.copied } else { step.deleted });
+            sender.send_replace(Some(*step));
+        });
+        let result = signals.interrupt(async { run(transfer).await.map_err(|error| self.explain(error)) }).await;
+        bar.finish_and_clear();
+        if signals.received {
+            note(&format!("interrupted{}; run the same command again to continue", state(*last.borrow())));
+        }
+        if self.tree && matches!(&result, Err(Failure::Store(error)) if *error == ErrorKind::NotFound) {
+            empty_directory::explain(context, &[kv], &self.from, "leave out --tree").await;
+        }
+        let result = result?;
+        if !result.is_atomic && !out.is_json() {
+            note("the keys did not fit into one transaction, so they were copied first, in several steps");
+        }
+        out.print(
+            || json!({ done: result.keys, "atomic": result.is_atomic }),
+            || format!("{done} {}", count_keys(result.keys)),
+        )
     }
 
     fn explain(&self, error: Error) -> Failure {

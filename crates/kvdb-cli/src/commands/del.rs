@@ -5,7 +5,6 @@ use kvdb::ListOptions;
 use kvdb::prelude::*;
 use serde_json::json;
 
-use super::Run;
 use super::get::{directory_hint, not_found};
 use crate::child::Fenced;
 use crate::dry_run::{Change, DryRun};
@@ -57,87 +56,57 @@ pub(crate) struct Del {
     fenced: Fenced,
 }
 
-impl Run for Del {
-    fn subject(&self) -> Option<Subject> {
-        let name = self.key.clone().unwrap_or_default();
-        if !self.all && name.trim_matches('/').is_empty() {
-            // A hint must not suggest deleting the whole domain.
-            return None;
-        }
-        Some(if self.tree || self.all { Subject::Directory(name) } else { Subject::Key(name) })
-    }
-
-    async fn run(self, context: Context) -> Result<(), Failure> {
+impl Del {
+    pub(super) async fn run(self, context: &mut Context) -> Result<(), Failure> {
         let key = self.key.as_deref().unwrap_or_default();
+        // A hint must not suggest deleting the whole domain.
+        if self.all || !key.trim_matches('/').is_empty() {
+            let subject = if self.tree || self.all { Subject::Directory } else { Subject::Key };
+            context.subject = Some(subject(key.to_owned()));
+        }
         self.refuse_whole_domain(key)?;
         let fence = self.fenced.fence()?;
-        let (store, foreign) = (describe(context.uri()), ForeignData::new(&context)?);
-        context
-            .with_store(async |kv, out| {
-                // With `trim_slashes`, `/` is the whole domain, too.
-                self.refuse_whole_domain(&kv.info().stored_name(key))?;
-                if self.dry_run {
-                    return self.dry_run(&context, kv, key).await;
-                }
-                if self.all && !self.whole_store {
-                    require_domain(kv, "delete")?;
-                }
-                if self.tree || self.all {
-                    if !self.yes {
-                        self.ask(kv, key, &store).await?;
-                    }
-                    let deleted = match fence {
-                        Some(fence) => {
-                            with_progress(kv, key, kv.delete_tree(key).fenced_by(fence).into_future()).await?
-                        }
-                        None => with_progress(kv, key, kv.delete_tree(key).into_future()).await?,
-                    };
-                    if deleted == 0 {
-                        empty_directory::explain(&context, &[kv], key, USE_DEL).await;
-                    }
-                    return out.print(|| json!({ "deleted": deleted }), || format!("deleted {}", count_keys(deleted)));
-                }
-                let deleted = match fence {
-                    Some(fence) => kv.delete(key).fenced_by(fence).await,
-                    None => kv.delete(key).await,
-                };
-                if let Err(error) = &deleted
-                    && *error.kind() == ErrorKind::NotFound
-                    && let Some(advice) = directory_hint(kv, key).await.or(foreign.advice(Target::Key(key)).await)
-                {
-                    return Err(Failure::with_message(error, advice));
-                }
-                let pair = deleted?;
-                out.print(
-                    || output::pair_json(&pair),
-                    || format!("deleted {} at revision {}", key::shown(&pair.key), pair.modified_index),
-                )
-            })
-            .await
-    }
-}
-
-/// Shows on a terminal how many keys are left while a directory is being deleted.
-async fn with_progress(kv: &Handle, directory: &str, deleting: impl Future<Output = Result<u64>>) -> Result<u64> {
-    let counting = async {
-        // Most deletions end sooner.
-        tokio::time::sleep(COUNT_INTERVAL).await;
-        let progress = ticking("keys left");
-        while !progress.is_hidden() {
-            let began = Instant::now();
-            progress.set_position(kv.count(directory).await.unwrap_or(progress.position()));
-            tokio::time::sleep(COUNT_INTERVAL.max(4 * began.elapsed())).await;
+        let foreign = ForeignData::new(context)?;
+        let kv = context.kv().await?;
+        let out = context.out;
+        // With `trim_slashes`, `/` is the whole domain, too.
+        self.refuse_whole_domain(&kv.info().stored_name(key))?;
+        if self.dry_run {
+            return self.dry_run(context, kv, key).await;
         }
-        std::future::pending().await
-    };
-    tokio::select! {
-        biased;
-        deleted = deleting => deleted,
-        never = counting => never,
+        if self.all && !self.whole_store {
+            require_domain(kv, "delete")?;
+        }
+        if self.tree || self.all {
+            if !self.yes {
+                self.ask(kv, key, &describe(context.uri())).await?;
+            }
+            let deleted = match fence {
+                Some(fence) => with_progress(kv, key, kv.delete_tree(key).fenced_by(fence).into_future()).await?,
+                None => with_progress(kv, key, kv.delete_tree(key).into_future()).await?,
+            };
+            if deleted == 0 {
+                empty_directory::explain(context, &[kv], key, USE_DEL).await;
+            }
+            return out.print(|| json!({ "deleted": deleted }), || format!("deleted {}", count_keys(deleted)));
+        }
+        let deleted = match fence {
+            Some(fence) => kv.delete(key).fenced_by(fence).await,
+            None => kv.delete(key).await,
+        };
+        if let Err(error) = &deleted
+            && *error.kind() == ErrorKind::NotFound
+            && let Some(advice) = directory_hint(kv, key).await.or(foreign.advice(Target::Key(key)).await)
+        {
+            return Err(Failure::with_message(error, advice));
+        }
+        let pair = deleted?;
+        out.print(
+            || output::pair_json(&pair),
+            || format!("deleted {} at revision {}", key::shown(&pair.key), pair.modified_index),
+        )
     }
-}
 
-impl Del {
     fn refuse_whole_domain(&self, key: &str) -> Result<(), Failure> {
         if self.tree && !self.all && key.is_empty() {
             return Err(Failure::Usage("only `kvdb del --all` deletes the whole domain".to_owned()));
@@ -176,5 +145,25 @@ impl Del {
             return Err(not_found(kv, key, directory_hint(kv, key).await).into());
         }
         dry_run.finish()
+    }
+}
+
+/// Shows on a terminal how many keys are left while a directory is being deleted.
+async fn with_progress(kv: &Handle, directory: &str, deleting: impl Future<Output = Result<u64>>) -> Result<u64> {
+    let counting = async {
+        // Most deletions end sooner.
+        tokio::time::sleep(COUNT_INTERVAL).await;
+        let progress = ticking("keys left");
+        while !progress.is_hidden() {
+            let began = Instant::now();
+            progress.set_position(kv.count(directory).await.unwrap_or(progress.position()));
+            tokio::time::sleep(COUNT_INTERVAL.max(4 * began.elapsed())).await;
+        }
+        std::future::pending().await
+    };
+    tokio::select! {
+        biased;
+        deleted = deleting => deleted,
+        never = counting => never,
     }
 }

@@ -3,12 +3,11 @@ use kvdb::Retry;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use serde_json::json;
 
-use super::Run;
 use crate::demo;
 use crate::failure::{Failure, error_json};
 use crate::layout::wrap;
 use crate::output::print_error;
-use crate::store::{self, Context, MissingFile};
+use crate::store::{self, Context};
 
 /// The characters that are escaped in the path of a store's URI.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b'%').add(b'?');
@@ -25,12 +24,8 @@ Prints one line per promise. Promises that the store does not make are marked `a
 Exits with 0 if no promise was broken.")]
 pub(crate) struct Demo {}
 
-impl Run for Demo {
-    fn missing_file(&self) -> MissingFile {
-        MissingFile::Create
-    }
-
-    async fn run(self, context: Context) -> Result<(), Failure> {
+impl Demo {
+    pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let directory;
         let uri = if let Some(uri) = &context.store {
             uri.clone()

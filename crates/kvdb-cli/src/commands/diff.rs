@@ -8,7 +8,6 @@ use kvdb::prelude::*;
 use kvdb::recipes::{Diff as Comparison, Difference, Dump};
 use serde_json::{Value, json};
 
-use super::Run;
 use crate::empty_directory::{self, USE_GET};
 use crate::failure::Failure;
 use crate::files::remark_if_ignored;
@@ -56,18 +55,16 @@ pub(crate) struct Diff {
     keys: bool,
 }
 
-impl Run for Diff {
-    const USES_STORE: bool = false;
-
-    async fn run(self, context: Context) -> Result<(), Failure> {
+impl Diff {
+    pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         remark_if_ignored(context.store_is_argument, "--store", "commands that use one store");
         let mut signals = Signals::listen()?;
         let first = Operand::read(&self.first)?;
         let second = Operand::read(&self.second)?;
         let directories = second.narrow(first.narrow(vec![self.prefix.clone()])?)?;
         let stores = TwoStores::new(first.uri, second.uri)?;
-        let foreign_in_first = ForeignData::at(&context, &stores.first)?;
-        let foreign_in_second = ForeignData::at(&context, &stores.second)?;
+        let foreign_in_first = ForeignData::at(context, &stores.first)?;
+        let foreign_in_second = ForeignData::at(context, &stores.second)?;
         let diff = async |left: &Handle, right: &Handle, out: Output| {
             first.load(left).await?;
             second.load(right).await?;
@@ -90,7 +87,7 @@ impl Run for Diff {
                 compared += comparison.compared();
             }
             if compared == 0 {
-                empty_directory::explain(&context, &[left, right], &self.prefix, USE_GET).await;
+                empty_directory::explain(context, &[left, right], &self.prefix, USE_GET).await;
             }
             if is_same { Ok(()) } else { Err(Failure::Exit(1)) }
         };

@@ -7,7 +7,6 @@ use clap::Args;
 use kvdb::prelude::*;
 use serde_json::value::RawValue;
 
-use super::Run;
 use crate::failure::Failure;
 use crate::input;
 use crate::key;
@@ -36,15 +35,11 @@ pub(crate) struct Edit {
     key: String,
 }
 
-impl Run for Edit {
-    fn subject(&self) -> Option<Subject> {
-        Some(Subject::Key(self.key.clone()))
-    }
-
-    async fn run(self, context: Context) -> Result<(), Failure> {
-        let kv = context.open().await?;
-        let read = kv.get(&self.key).await;
-        let pair = close(&kv, read.map_err(Failure::from)).await?;
+impl Edit {
+    pub(super) async fn run(self, context: &mut Context) -> Result<(), Failure> {
+        context.subject = Some(Subject::Key(self.key.clone()));
+        let pair = context.kv().await?.get(&self.key).await?;
+        context.close(Ok(())).await?;
         let old = pair.as_ref().map(|pair| pair.value.clone()).unwrap_or_default();
         if std::str::from_utf8(&old).is_err() {
             let message = format!("{} is not text; use `kvdb get` and `kvdb put --file`", key::shown(&self.key));
@@ -65,7 +60,7 @@ impl Run for Edit {
             signal_hook::flag::register(signal_hook::consts::SIGINT, Arc::default())
                 .map_err(|error| Failure::Io("cannot listen for signals".to_owned(), error))?;
         }
-        let new = match edit(&path, &old, &context).await {
+        let new = match edit(&path, &old, context).await {
             Ok(new) => new,
             Err(failure) => {
                 if input::read_value_file(&path, old.len()).map_or(path.exists(), |text| text != old)
@@ -81,7 +76,7 @@ impl Run for Edit {
             return Ok(());
         }
 
-        let written = Signals::listen()?.interrupt(self.write(&context, pair.as_ref(), new)).await;
+        let written = Signals::listen()?.interrupt(self.write(context, pair.as_ref(), new)).await;
         if written.is_err()
             && let Ok(path) = path.keep()
         {
@@ -92,9 +87,7 @@ impl Run for Edit {
             .out
             .print(|| pair_json(&pair), || format!("set {} at revision {}", key::shown(&pair.key), pair.modified_index))
     }
-}
 
-impl Edit {
     /// Writes the value unless the key has changed since it was read.
     async fn write(&self, context: &Context, old: Option<&KvPair>, value: Vec<u8>) -> Result<KvPair, Failure> {
         let kv = context.open().await?;

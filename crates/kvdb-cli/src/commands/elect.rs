@@ -1,4 +1,5 @@
 use std::ffi::OsString;
+use std::os::unix::ffi::OsStrExt as _;
 use std::time::{Duration, Instant};
 
 use clap::Args;
@@ -7,7 +8,6 @@ use kvdb::prelude::*;
 use kvdb::recipes::{Campaign, Election, Leader};
 use serde_json::{Value, json};
 
-use super::Run;
 use super::lock::{this_process, while_reporting};
 use crate::child::{self, Variables};
 use crate::failure::Failure;
@@ -65,28 +65,17 @@ pub(crate) struct Elect {
     command: Vec<OsString>,
 }
 
-impl Run for Elect {
-    const OUTLASTS_OUTAGES: bool = true;
-
-    fn missing_file(&self) -> MissingFile {
-        if self.command.is_empty() { MissingFile::Refuse } else { MissingFile::Create }
-    }
-
-    fn subject(&self) -> Option<Subject> {
-        Some(Subject::Lock(self.name.clone()))
-    }
-
-    async fn run(self, context: Context) -> Result<(), Failure> {
-        if !self.command.is_empty() {
-            context.require_store("a lock in a new file would exclude nobody")?;
-        }
+impl Elect {
+    pub(super) async fn run(self, context: &mut Context) -> Result<(), Failure> {
+        context.outlasts_outages = true;
+        context.subject = Some(Subject::Lock(self.name.clone()));
         if self.command.is_empty() {
-            let limit = outage::start_limit(&context);
-            let observe = async |kv: &Handle, out| {
-                Signals::listen()?.end(observe(Election::new(kv, &self.name), limit, out)).await
-            };
-            return outage::with_store(&context, limit, observe).await;
+            let limit = outage::start_limit(context);
+            let kv = outage::open(context, limit).await?;
+            return Signals::listen()?.end(observe(Election::new(kv, &self.name), limit, context.out)).await;
         }
+        context.missing_file = MissingFile::Create;
+        context.require_store("a lock in a new file would exclude nobody")?;
         let mut signals = Signals::for_job()?;
         // Reload signals are meant for the child process. At a terminal, HUP means that the terminal closed.
         if self.again && !has_terminal() {
@@ -98,11 +87,8 @@ impl Run for Elect {
         let outcome = self.campaign(&kv, &context.for_child(), &mut signals).await;
         store::close(&kv, outcome).await
     }
-}
 
-impl Elect {
     async fn campaign(&self, kv: &Handle, store: &Variables, signals: &mut Signals) -> Result<(), Failure> {
-        use std::os::unix::ffi::OsStrExt as _;
         let id = self.id.clone().unwrap_or_else(this_process);
         let election = Election::new(kv, &self.name).id(id.clone());
         let election = self.ttl.into_iter().fold(election, Election::ttl);

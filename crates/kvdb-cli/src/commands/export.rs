@@ -6,7 +6,6 @@ use kvdb::prelude::*;
 use kvdb::{Revision, SnapshotOptions};
 use serde_json::json;
 
-use super::Run;
 use crate::empty_directory::{self, USE_GET};
 use crate::failure::Failure;
 use crate::files::{Leased, LeasedFlags, Staging, remark_if_ignored, shown, write_file, write_stdout, write_tree};
@@ -67,14 +66,8 @@ pub(crate) struct Export {
     force: bool,
 }
 
-impl Run for Export {
-    const READS_ONCE: bool = true;
-
-    fn subject(&self) -> Option<Subject> {
-        Some(Subject::Directory(self.prefix.first().cloned().unwrap_or_default()))
-    }
-
-    async fn run(self, context: Context) -> Result<(), Failure> {
+impl Export {
+    pub(super) async fn run(self, context: &mut Context) -> Result<(), Failure> {
         let is_directory = self.path.as_os_str() != "-" && self.path.is_dir();
         let tree = self.dir || is_directory || self.path.as_os_str().as_bytes().ends_with(b"/");
         if tree && self.format.is_some() {
@@ -126,9 +119,12 @@ pub(super) struct Request {
 
 impl Request {
     /// Writes a snapshot. If a signal interrupts the export, no file is left behind.
-    pub(super) async fn write(self, context: Context) -> Result<(), Failure> {
-        let write = async |kv: &Handle, _| Signals::listen()?.interrupt(self.write_from(kv, &context)).await;
-        context.with_store(write).await
+    pub(super) async fn write(self, context: &mut Context) -> Result<(), Failure> {
+        context.reads_once = true;
+        context.subject = Some(Subject::Directory(self.prefixes.first().cloned().unwrap_or_default()));
+        let kv = context.kv().await?;
+        Signals::listen()?.interrupt(self.write_from(kv, context)).await?;
+        context.close(Ok(())).await
     }
 
     async fn write_from(&self, kv: &Handle, context: &Context) -> Result<(), Failure> {

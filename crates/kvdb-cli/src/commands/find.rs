@@ -4,7 +4,6 @@ use kvdb::prelude::*;
 use kvdb::{ListOptions, Target};
 use serde_json::json;
 
-use super::Run;
 use crate::empty_directory::{self, USE_GET};
 use crate::failure::Failure;
 use crate::store::Context;
@@ -34,10 +33,9 @@ pub(crate) struct Find {
     ignore_case: bool,
 }
 
-impl Run for Find {
-    const READS_ONCE: bool = true;
-
-    async fn run(self, context: Context) -> Result<(), Failure> {
+impl Find {
+    pub(super) async fn run(self, context: &mut Context) -> Result<(), Failure> {
+        context.reads_once = true;
         let fold = |text: &str| if self.ignore_case { text.to_lowercase() } else { text.to_owned() };
         let (name, value) = (fold(self.name.as_deref().unwrap_or_default()), self.value.as_deref().map(fold));
         let pattern = name.contains(['*', '?']).then(|| Pattern::new(&name)).transpose();
@@ -49,28 +47,26 @@ impl Run for Find {
         let has_value = |pair: &KvPair| {
             value.as_ref().is_none_or(|value| fold(&String::from_utf8_lossy(&pair.value)).contains(value))
         };
-        context
-            .with_store(async |kv, out| {
-                let mut options = ListOptions::default();
-                options.keys_only = value.is_none();
-                let (mut pages, mut is_found) = (kv.list_opts(Target::Tree(&self.directory), options).await?, false);
-                let mut is_empty = true;
-                while let Some(page) = pages.next().await.transpose()? {
-                    is_empty &= page.names.is_empty() && page.pairs.is_empty();
-                    for name in page.names.iter().filter(|name| has_name(name)) {
-                        is_found = true;
-                        out.print(|| json!({ "key": key::shown(name) }), || out.key(name))?;
-                    }
-                    for pair in page.pairs.iter().filter(|pair| has_name(&pair.key) && has_value(pair)) {
-                        is_found = true;
-                        out.print(|| output::pair_json(pair), || out.pair(pair))?;
-                    }
-                }
-                if is_empty {
-                    empty_directory::explain(&context, &[kv], &self.directory, USE_GET).await;
-                }
-                if is_found { Ok(()) } else { Err(Failure::Exit(3)) }
-            })
-            .await
+        let kv = context.kv().await?;
+        let out = context.out;
+        let mut options = ListOptions::default();
+        options.keys_only = value.is_none();
+        let (mut pages, mut is_found) = (kv.list_opts(Target::Tree(&self.directory), options).await?, false);
+        let mut is_empty = true;
+        while let Some(page) = pages.next().await.transpose()? {
+            is_empty &= page.names.is_empty() && page.pairs.is_empty();
+            for name in page.names.iter().filter(|name| has_name(name)) {
+                is_found = true;
+                out.print(|| json!({ "key": key::shown(name) }), || out.key(name))?;
+            }
+            for pair in page.pairs.iter().filter(|pair| has_name(&pair.key) && has_value(pair)) {
+                is_found = true;
+                out.print(|| output::pair_json(pair), || out.pair(pair))?;
+            }
+        }
+        if is_empty {
+            empty_directory::explain(context, &[kv], &self.directory, USE_GET).await;
+        }
+        if is_found { Ok(()) } else { Err(Failure::Exit(3)) }
     }
 }

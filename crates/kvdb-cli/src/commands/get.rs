@@ -1,7 +1,6 @@
 use clap::Args;
 use kvdb::prelude::*;
 
-use super::Run;
 use crate::failure::Failure;
 use crate::foreign_data::ForeignData;
 use crate::slashes::Subject;
@@ -26,29 +25,23 @@ pub(crate) struct Get {
     at: Option<u64>,
 }
 
-impl Run for Get {
-    const READS_ONCE: bool = true;
-
-    fn subject(&self) -> Option<Subject> {
-        Some(Subject::Key(self.key.clone()))
-    }
-
-    async fn run(self, context: Context) -> Result<(), Failure> {
-        let foreign = ForeignData::new(&context)?;
-        context
-            .with_store(async |kv, out| {
-                let get = kv.get(&self.key);
-                let get = match self.at {
-                    Some(revision) => get.at(Revision::new(revision)),
-                    None => get,
-                };
-                let Some(pair) = get.await? else {
-                    let why = directory_hint(kv, &self.key).await.or(foreign.advice(Target::Key(&self.key)).await);
-                    return Err(not_found(kv, &self.key, why).into());
-                };
-                if out.is_json() { out.line(&output::pair_json(&pair).to_string()) } else { out.value(&pair.value) }
-            })
-            .await
+impl Get {
+    pub(super) async fn run(self, context: &mut Context) -> Result<(), Failure> {
+        context.reads_once = true;
+        context.subject = Some(Subject::Key(self.key.clone()));
+        let foreign = ForeignData::new(context)?;
+        let kv = context.kv().await?;
+        let out = context.out;
+        let get = kv.get(&self.key);
+        let get = match self.at {
+            Some(revision) => get.at(Revision::new(revision)),
+            None => get,
+        };
+        let Some(pair) = get.await? else {
+            let why = directory_hint(kv, &self.key).await.or(foreign.advice(Target::Key(&self.key)).await);
+            return Err(not_found(kv, &self.key, why).into());
+        };
+        if out.is_json() { out.line(&output::pair_json(&pair).to_string()) } else { out.value(&pair.value) }
     }
 }
 

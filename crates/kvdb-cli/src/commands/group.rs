@@ -1,4 +1,5 @@
 use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt as _;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -6,7 +7,6 @@ use kvdb::prelude::*;
 use kvdb::recipes::{MemberRecord, Membership};
 use serde_json::{Value, json};
 
-use super::Run;
 use crate::child::Variables;
 use crate::failure::Failure;
 use crate::job::{self, Grace, Job, JobOptions};
@@ -84,26 +84,22 @@ struct Join {
     command: Vec<OsString>,
 }
 
-impl Run for Group {
-    const COORDINATES: bool = true;
-
-    fn missing_file(&self) -> MissingFile {
-        if matches!(self.action, Action::Join(_)) { MissingFile::Create } else { MissingFile::Refuse }
-    }
-
-    fn subject(&self) -> Option<Subject> {
+impl Group {
+    pub(super) async fn run(self, context: &mut Context) -> Result<(), Failure> {
+        context.coordinates = true;
+        if matches!(self.action, Action::Join(_)) {
+            context.missing_file = MissingFile::Create;
+        }
         let (Action::Join(Join { group, .. }) | Action::List(GroupName { group }) | Action::Watch(GroupName { group })) =
             &self.action;
-        Some(Subject::Directory(group.clone()))
-    }
-
-    async fn run(self, mut context: Context) -> Result<(), Failure> {
+        context.subject = Some(Subject::Directory(group.clone()));
         context.outlasts_outages = !matches!(self.action, Action::List(_));
         let limit = if context.outlasts_outages { Duration::MAX } else { Duration::ZERO };
-        let variables = context.for_child();
+        let kv = outage::open(context, limit).await?;
+        let out = context.out;
         // Signals are received only once the store is open: until then they end the process by themselves.
-        outage::with_store(&context, limit, async |kv, out| match self.action {
-            Action::Join(join) => join.run(kv, variables, &mut Signals::for_job()?).await,
+        match self.action {
+            Action::Join(join) => join.run(kv, context.for_child(), &mut Signals::for_job()?).await,
             Action::List(GroupName { group }) => {
                 for member in Membership::new(kv, &group).members().await? {
                     out.print(|| member_json(&member), || member_line(&member))?;
@@ -111,14 +107,12 @@ impl Run for Group {
                 Ok(())
             }
             Action::Watch(GroupName { group }) => Signals::listen()?.end(watch(Membership::new(kv, &group), out)).await,
-        })
-        .await
+        }
     }
 }
 
 impl Join {
     async fn run(self, kv: &Handle, mut variables: Variables, signals: &mut Signals) -> Result<(), Failure> {
-        use std::os::unix::ffi::OsStringExt as _;
         let group = Membership::new(kv, &self.group);
         let join = async {
             if let Some(id) = &self.id {

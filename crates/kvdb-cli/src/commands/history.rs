@@ -1,6 +1,5 @@
 use clap::Args;
 
-use super::Run;
 use super::get::directory_hint;
 use super::watch::{event_json, event_line};
 use crate::failure::Failure;
@@ -24,27 +23,21 @@ pub(crate) struct History {
     key: String,
 }
 
-impl Run for History {
-    const READS_ONCE: bool = true;
-
-    fn subject(&self) -> Option<Subject> {
-        Some(Subject::Key(self.key.clone()))
-    }
-
-    async fn run(self, context: Context) -> Result<(), Failure> {
-        context
-            .with_store(async |kv, out| {
-                let history = kvdb::recipes::history(kv, &self.key).await?;
-                if let Some(oldest) = history.compacted {
-                    note(&format!("the store has no history before revision {oldest}"));
-                }
-                if history.events.is_empty()
-                    && let Some(hint) = directory_hint(kv, &self.key).await
-                {
-                    note(&hint);
-                }
-                history.events.iter().try_for_each(|event| out.print(|| event_json(event), || event_line(event, out)))
-            })
-            .await
+impl History {
+    pub(super) async fn run(self, context: &mut Context) -> Result<(), Failure> {
+        context.reads_once = true;
+        context.subject = Some(Subject::Key(self.key.clone()));
+        let kv = context.kv().await?;
+        let out = context.out;
+        let history = kvdb::recipes::history(kv, &self.key).await?;
+        if let Some(oldest) = history.compacted {
+            note(&format!("the store has no history before revision {oldest}"));
+        }
+        if history.events.is_empty()
+            && let Some(hint) = directory_hint(kv, &self.key).await
+        {
+            note(&hint);
+        }
+        history.events.iter().try_for_each(|event| out.print(|| event_json(event), || event_line(event, out)))
     }
 }

@@ -9,7 +9,6 @@ use kvdb::prelude::*;
 use kvdb::recipes::{LeasedKeys, Lifetime};
 use serde_json::json;
 
-use super::Run;
 use crate::dry_run::{Change, DryRun};
 use crate::failure::{Failure, error_json};
 use crate::files::{
@@ -90,62 +89,55 @@ pub(crate) struct Import {
     dry_run: bool,
 }
 
-impl Run for Import {
-    fn missing_file(&self) -> MissingFile {
-        if self.dry_run { MissingFile::Empty } else { MissingFile::Create }
-    }
-
-    async fn run(self, context: Context) -> Result<(), Failure> {
+impl Import {
+    pub(super) async fn run(self, context: &mut Context) -> Result<(), Failure> {
+        context.missing_file = if self.dry_run { MissingFile::Empty } else { MissingFile::Create };
         // Read the input before opening the store, so that a corrupt file does not create a store.
         let (items, bad) = if self.path.is_dir() { self.read_directory()? } else { (self.read_file()?, Vec::new()) };
-        context
-            .with_store(async |kv, out| {
-                let mut plan = self.check_names(items, bad, kv, out)?;
-                let skipped = plan.skipped;
-                if self.dry_run {
-                    let mut dry_run = DryRun::new(out);
-                    let mut equal = EqualLeased::new();
-                    compare(kv, selected(&mut plan.items, &plan.good), &plan.extent, |item, compared| match compared {
-                        Compared::Differs(change) => dry_run.change_with(change, &item.key, &[("bytes", item.bytes)]),
-                        Compared::Equals(pair) => {
-                            equal.add(|| item.clone(), pair, item.expiry);
-                            Ok(())
-                        }
-                    })
-                    .await?;
-                    for item in equal.expiring_early(kv, self.force, self.leased.choice()).await? {
-                        dry_run.change_with(Change::Overwrite, &item.key, &[("bytes", item.bytes)])?;
-                    }
-                    return dry_run.finish_with(&[
-                        ("would_import", plan.extent.keys),
-                        ("bytes", plan.extent.bytes),
-                        ("skipped", skipped),
-                    ]);
+        let kv = context.kv().await?;
+        let out = context.out;
+        let mut plan = self.check_names(items, bad, kv, out)?;
+        let skipped = plan.skipped;
+        if self.dry_run {
+            let mut dry_run = DryRun::new(out);
+            let mut equal = EqualLeased::new();
+            compare(kv, selected(&mut plan.items, &plan.good), &plan.extent, |item, compared| match compared {
+                Compared::Differs(change) => dry_run.change_with(change, &item.key, &[("bytes", item.bytes)]),
+                Compared::Equals(pair) => {
+                    equal.add(|| item.clone(), pair, item.expiry);
+                    Ok(())
                 }
-                let unchanged = plan.leave_out_unchanged(kv, self.force, self.leased.choice()).await?;
-                let progress = progress_bar(Some(plan.extent.keys - unchanged), "keys");
-                let loaded = load(kv, selected(&mut plan.items, &plan.good), self.force, &progress).await;
-                progress.finish_and_clear();
-                let (keys, bytes) = loaded?;
-                out.print(
-                    || json!({ "imported": keys, "unchanged": unchanged, "bytes": bytes, "skipped": skipped }),
-                    || {
-                        let mut text = format!("imported {}", count_keys(keys));
-                        if unchanged > 0 {
-                            text += &format!(", {} had the value already", count_keys(unchanged));
-                        }
-                        if skipped > 0 {
-                            text += &format!(", skipped {skipped}");
-                        }
-                        text
-                    },
-                )
             })
-            .await
+            .await?;
+            for item in equal.expiring_early(kv, self.force, self.leased.choice()).await? {
+                dry_run.change_with(Change::Overwrite, &item.key, &[("bytes", item.bytes)])?;
+            }
+            return dry_run.finish_with(&[
+                ("would_import", plan.extent.keys),
+                ("bytes", plan.extent.bytes),
+                ("skipped", skipped),
+            ]);
+        }
+        let unchanged = plan.leave_out_unchanged(kv, self.force, self.leased.choice()).await?;
+        let progress = progress_bar(Some(plan.extent.keys - unchanged), "keys");
+        let loaded = load(kv, selected(&mut plan.items, &plan.good), self.force, &progress).await;
+        progress.finish_and_clear();
+        let (keys, bytes) = loaded?;
+        out.print(
+            || json!({ "imported": keys, "unchanged": unchanged, "bytes": bytes, "skipped": skipped }),
+            || {
+                let mut text = format!("imported {}", count_keys(keys));
+                if unchanged > 0 {
+                    text += &format!(", {} had the value already", count_keys(unchanged));
+                }
+                if skipped > 0 {
+                    text += &format!(", skipped {skipped}");
+                }
+                text
+            },
+        )
     }
-}
 
-impl Import {
     fn read_directory(&self) -> Result<(Spool, Vec<BadName>), Failure> {
         /// How many paths the note names.
         const EXAMPLES: usize = 3;

@@ -6,7 +6,6 @@ use kvdb::prelude::*;
 use kvdb::{CallOptions, ListOptions};
 use serde_json::json;
 
-use super::Run;
 use crate::failure::Failure;
 use crate::output::{Output, count_keys, milliseconds};
 use crate::store::{Context, MissingFile, parse};
@@ -50,23 +49,28 @@ enum Action {
     Info { id: LeaseId },
 }
 
-impl Run for Lease {
-    fn missing_file(&self) -> MissingFile {
-        if matches!(self.action, Action::Grant { .. }) { MissingFile::Create } else { MissingFile::Refuse }
-    }
-
-    async fn run(self, context: Context) -> Result<(), Failure> {
+impl Lease {
+    pub(super) async fn run(self, context: &mut Context) -> Result<(), Failure> {
+        let out = context.out;
         match self.action {
             Action::Grant { ttl } => grant(ttl, context).await,
-            Action::List => context.with_store(list).await,
-            Action::Keepalive { id } => context.with_store(async |kv, out| keep_alive(&id, kv, out).await).await,
-            Action::Revoke { id } => context.with_store(async |kv, out| revoke(&id, kv, out).await).await,
-            Action::Info { id } => context.with_store(async |kv, out| info(&id, kv, out).await).await,
+            Action::List => list(context.kv().await?, out).await,
+            Action::Keepalive { id } => {
+                let ttl = context.kv().await?.lease_keep_alive(&id, CallOptions::default()).await?;
+                let json = || json!({ "lease": id.to_string(), "ttl_ms": milliseconds(ttl) });
+                out.print(json, || format!("{id} expires in {ttl:?}"))
+            }
+            Action::Revoke { id } => {
+                context.kv().await?.lease_revoke(&id, CallOptions::default()).await?;
+                out.print(|| json!({ "lease": id.to_string(), "revoked": true }), || format!("revoked {id}"))
+            }
+            Action::Info { id } => info(&id, context.kv().await?, out).await,
         }
     }
 }
 
-async fn grant(ttl: Duration, mut context: Context) -> Result<(), Failure> {
+async fn grant(ttl: Duration, context: &mut Context) -> Result<(), Failure> {
+    context.missing_file = MissingFile::Create;
     // The store is not closed, because that would revoke the lease. A file must therefore sync the grant itself.
     let uri = parse(context.uri())?;
     if uri.is_file() && uri.option("durability") == Some("none") {
@@ -97,16 +101,6 @@ async fn list(kv: &Handle, out: Output) -> Result<(), Failure> {
     leases.iter().try_for_each(|(lease, keys)| {
         out.print(|| json!({ "lease": lease, "keys": keys }), || format!("{lease}\t{}", count_keys(*keys)))
     })
-}
-
-async fn keep_alive(id: &LeaseId, kv: &Handle, out: Output) -> Result<(), Failure> {
-    let ttl = kv.lease_keep_alive(id, CallOptions::default()).await?;
-    out.print(|| json!({ "lease": id.to_string(), "ttl_ms": milliseconds(ttl) }), || format!("{id} expires in {ttl:?}"))
-}
-
-async fn revoke(id: &LeaseId, kv: &Handle, out: Output) -> Result<(), Failure> {
-    kv.lease_revoke(id, CallOptions::default()).await?;
-    out.print(|| json!({ "lease": id.to_string(), "revoked": true }), || format!("revoked {id}"))
 }
 
 async fn info(id: &LeaseId, kv: &Handle, out: Output) -> Result<(), Failure> {

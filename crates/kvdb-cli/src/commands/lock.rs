@@ -9,7 +9,6 @@ use kvdb::prelude::*;
 use kvdb::recipes::Election;
 use kvdb::{LockLayout, LockMode, Operation};
 
-use super::Run;
 use crate::failure::Failure;
 use crate::job::{self, Grace, Job, JobOptions};
 use crate::last_run::LastRun;
@@ -106,18 +105,11 @@ pub(crate) struct Lock {
 /// How long to wait for a file that another process has open, unless `--wait` is given. Matches a lock's default wait.
 const DEFAULT_WAIT: Duration = Duration::from_mins(5);
 
-impl Run for Lock {
-    const OUTLASTS_OUTAGES: bool = true;
-
-    fn missing_file(&self) -> MissingFile {
-        MissingFile::Create
-    }
-
-    fn subject(&self) -> Option<Subject> {
-        Some(Subject::Lock(self.name.clone()))
-    }
-
-    async fn run(self, context: Context) -> Result<(), Failure> {
+impl Lock {
+    pub(super) async fn run(self, context: &mut Context) -> Result<(), Failure> {
+        context.outlasts_outages = true;
+        context.missing_file = MissingFile::Create;
+        context.subject = Some(Subject::Lock(self.name.clone()));
         context.require_store("a lock in a new file would exclude nobody")?;
         let mut signals = Signals::for_job()?;
         let started = Instant::now();
@@ -125,19 +117,17 @@ impl Run for Lock {
         let left = || self.wait.or(in_uri).unwrap_or(DEFAULT_WAIT).saturating_sub(started.elapsed());
         let open = async {
             if context.timeout.is_none() || self.wait.or(in_uri).is_some() {
-                return outage::outlast(left(), async || self.open(&context).await).await;
+                return outage::outlast(left(), async || self.open(context).await).await;
             }
-            let kv = self.open(&context).await?;
+            let kv = self.open(context).await?;
             outage::require_reply(kv.lock_holder(&self.name).await).map(|()| kv)
         };
         let kv = signals.interrupt(open).await?;
-        outage::outlast_recovery(&context, &kv);
-        let outcome = self.run_command(&kv, &context, left, &mut signals).await;
+        outage::outlast_recovery(context, &kv);
+        let outcome = self.run_command(&kv, context, left, &mut signals).await;
         store::close(&kv, outcome).await
     }
-}
 
-impl Lock {
     /// Opens the store. Waits for a file that another process has open, because that process usually holds the lock.
     async fn open(&self, context: &Context) -> Result<Handle, Failure> {
         let wait = self.wait.unwrap_or(DEFAULT_WAIT);

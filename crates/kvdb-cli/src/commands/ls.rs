@@ -3,7 +3,6 @@ use kvdb::prelude::*;
 use kvdb::{ListOptions, ListPage};
 use serde_json::json;
 
-use super::Run;
 use crate::empty_directory::{self, USE_GET};
 use crate::failure::Failure;
 use crate::foreign_data::ForeignData;
@@ -44,46 +43,38 @@ pub(crate) struct Ls {
     limit: Option<usize>,
 }
 
-impl Run for Ls {
-    const READS_ONCE: bool = true;
-
-    fn subject(&self) -> Option<Subject> {
-        (!self.prefix).then(|| Subject::Directory(self.directory.clone()))
-    }
-
-    async fn run(self, context: Context) -> Result<(), Failure> {
-        let foreign = ForeignData::new(&context)?;
-        context
-            .with_store(async |kv, out| {
-                let mut options = ListOptions::default();
-                options.keys_only = self.keys;
-                options.limit = self.limit;
-                let mut pages = kv.list_opts(self.target(), options).await?;
-                if self.long && !out.is_json() {
-                    out.line(&format!("{:>16} {:>7} {:>9} {:<16} KEY", "REVISION", "VERSION", "BYTES", "LEASE"))?;
-                }
-                let mut count = 0;
-                while let Some(page) = pages.next().await {
-                    let page = page?;
-                    count += page.count;
-                    self.print(&page, out)?;
-                }
-                if count == 0 && self.directory.contains(['*', '?']) {
-                    note("no key found, and `*` and `?` are not wildcards here: use `kvdb ls --prefix TEXT` or `kvdb find`");
-                } else if count == 0
-                    && let Some(advice) = foreign.advice(self.target()).await
-                {
-                    note(&advice);
-                } else if count == 0 && !self.prefix && self.limit != Some(0) {
-                    empty_directory::explain(&context, &[kv], &self.directory, USE_GET).await;
-                }
-                Ok(())
-            })
-            .await
-    }
-}
-
 impl Ls {
+    pub(super) async fn run(self, context: &mut Context) -> Result<(), Failure> {
+        context.reads_once = true;
+        context.subject = (!self.prefix).then(|| Subject::Directory(self.directory.clone()));
+        let foreign = ForeignData::new(context)?;
+        let kv = context.kv().await?;
+        let out = context.out;
+        let mut options = ListOptions::default();
+        options.keys_only = self.keys;
+        options.limit = self.limit;
+        let mut pages = kv.list_opts(self.target(), options).await?;
+        if self.long && !out.is_json() {
+            out.line(&format!("{:>16} {:>7} {:>9} {:<16} KEY", "REVISION", "VERSION", "BYTES", "LEASE"))?;
+        }
+        let mut count = 0;
+        while let Some(page) = pages.next().await {
+            let page = page?;
+            count += page.count;
+            self.print(&page, out)?;
+        }
+        if count == 0 && self.directory.contains(['*', '?']) {
+            note("no key found, and `*` and `?` are not wildcards here: use `kvdb ls --prefix TEXT` or `kvdb find`");
+        } else if count == 0
+            && let Some(advice) = foreign.advice(self.target()).await
+        {
+            note(&advice);
+        } else if count == 0 && !self.prefix && self.limit != Some(0) {
+            empty_directory::explain(context, &[kv], &self.directory, USE_GET).await;
+        }
+        Ok(())
+    }
+
     fn target(&self) -> Target<'_> {
         if self.prefix { Target::TextPrefix(&self.directory) } else { Target::Tree(&self.directory) }
     }

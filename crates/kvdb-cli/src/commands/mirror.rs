@@ -8,7 +8,6 @@ use kvdb::recipes::{LeasedKeys, Mirror as Recipe, MirrorProgress, MirrorStage};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
-use super::Run;
 use super::lock::this_process;
 use crate::dry_run::DryRun;
 use crate::empty_directory::{self, USE_GET};
@@ -90,21 +89,16 @@ pub(crate) struct Mirror {
     wait: Option<Duration>,
 }
 
-impl Run for Mirror {
-    const USES_STORE: bool = false;
-
-    fn missing_file(&self) -> MissingFile {
-        if self.dry_run { MissingFile::Empty } else { MissingFile::Create }
-    }
-
-    async fn run(self, mut context: Context) -> Result<(), Failure> {
+impl Mirror {
+    pub(super) async fn run(self, context: &mut Context) -> Result<(), Failure> {
+        context.missing_file = if self.dry_run { MissingFile::Empty } else { MissingFile::Create };
         context.outlasts_outages = !self.dry_run;
         let stores = TwoStores::new(&self.from, &self.to)?;
         // Wait for both stores to come up, because logging in to etcd requires a reachable server.
         for uri in
             [&stores.first, &stores.second].into_iter().filter(|uri| !self.once && !self.dry_run && !is_file(uri))
         {
-            let options = outage::report(&context, uri, context.options(uri)?);
+            let options = outage::report(context, uri, context.options(uri)?);
             let connect = async || {
                 let kv = kvdb::connect_with(uri, options.clone()).await?;
                 if context.timeout.is_some() {
@@ -112,30 +106,28 @@ impl Run for Mirror {
                 }
                 Ok(kv.close().await?)
             };
-            outage::outlast(outage::start_limit(&context), connect).await?;
+            outage::outlast(outage::start_limit(context), connect).await?;
         }
-        let foreign = ForeignData::at(&context, &stores.first)?;
+        let foreign = ForeignData::at(context, &stores.first)?;
         let mirror = async |from: &Handle, to: &Handle, out| {
             if let Some(prefix) = &self.prefix {
                 key::require_directory(from, prefix)?;
             }
             foreign.check_directory(from, self.prefix()).await?;
             if self.dry_run {
-                empty_directory::explain_key(&context, from, self.prefix(), USE_GET).await;
+                empty_directory::explain_key(context, from, self.prefix(), USE_GET).await;
                 return self.dry_run(from, to, out).await;
             }
             if self.delete && !self.whole_store && to.info().stored_name(self.prefix()).is_empty() {
                 require_domain(to, "delete")?;
             }
-            outage::outlast_recovery(&context, to);
-            let explain = async { empty_directory::explain(&context, &[from], self.prefix(), USE_GET).await };
+            outage::outlast_recovery(context, to);
+            let explain = async { empty_directory::explain(context, &[from], self.prefix(), USE_GET).await };
             self.mirror(from, to, out, explain).await
         };
         context.with_two_stores(&stores, mirror).await
     }
-}
 
-impl Mirror {
     fn prefix(&self) -> &str {
         self.prefix.as_deref().unwrap_or_default()
     }

@@ -1,7 +1,6 @@
 use clap::Args;
 use kvdb::recipes::Transfer;
 
-use super::Run;
 use super::cp::Keys;
 use crate::failure::Failure;
 use crate::store::Context;
@@ -23,8 +22,8 @@ pub(crate) struct Mv {
     keys: Keys,
 }
 
-impl Run for Mv {
-    async fn run(self, context: Context) -> Result<(), Failure> {
+impl Mv {
+    pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         self.keys.transfer(context, "moved", Transfer::rename).await
     }
 }

@@ -5,7 +5,6 @@ use std::time::Duration;
 use clap::Args;
 use kvdb::prelude::*;
 
-use super::Run;
 use crate::child::Fenced;
 use crate::failure::Failure;
 use crate::foreign_data::ForeignData;
@@ -58,41 +57,30 @@ pub(crate) struct Put {
     fenced: Fenced,
 }
 
-impl Run for Put {
-    fn missing_file(&self) -> MissingFile {
-        MissingFile::Create
-    }
-
-    fn subject(&self) -> Option<Subject> {
-        Some(Subject::Key(self.key.clone()))
-    }
-
-    async fn run(self, context: Context) -> Result<(), Failure> {
+impl Put {
+    pub(super) async fn run(self, context: &mut Context) -> Result<(), Failure> {
+        context.missing_file = MissingFile::Create;
+        context.subject = Some(Subject::Key(self.key.clone()));
         let fence = self.fenced.fence()?;
         // Read the value before opening the store, so that a file store is not locked while the user types.
-        let value = self.value(&context)?;
-        let foreign = ForeignData::new(&context)?;
-        context
-            .with_store(async |kv, out| {
-                foreign.check_key(kv, &self.key).await?;
-                let mut put = self.add_options(kv.put(&self.key, value));
-                if let Some(fence) = fence {
-                    put = put.fenced_by(fence);
-                }
-                let pair = put.await?;
-                out.print(
-                    || output::pair_json(&pair),
-                    || {
-                        let verb = if pair.action == KvAction::Create { "created" } else { "set" };
-                        format!("{verb} {} at revision {}", key::shown(&pair.key), pair.modified_index)
-                    },
-                )
-            })
-            .await
+        let value = self.value(context)?;
+        let foreign = ForeignData::new(context)?;
+        let kv = context.kv().await?;
+        foreign.check_key(kv, &self.key).await?;
+        let mut put = self.add_options(kv.put(&self.key, value));
+        if let Some(fence) = fence {
+            put = put.fenced_by(fence);
+        }
+        let pair = put.await?;
+        context.out.print(
+            || output::pair_json(&pair),
+            || {
+                let verb = if pair.action == KvAction::Create { "created" } else { "set" };
+                format!("{verb} {} at revision {}", key::shown(&pair.key), pair.modified_index)
+            },
+        )
     }
-}
 
-impl Put {
     fn add_options<'a>(&self, mut put: kvdb::builders::Put<'a, Handle>) -> kvdb::builders::Put<'a, Handle> {
         if self.create {
             put = put.if_absent();

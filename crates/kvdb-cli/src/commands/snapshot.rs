@@ -3,13 +3,11 @@ use std::path::PathBuf;
 use clap::Args;
 use kvdb::Revision;
 
-use super::Run;
 use super::export::{Destination, Request};
 use crate::failure::Failure;
 use crate::files::LeasedFlags;
 use crate::formats::Writer;
 use crate::key;
-use crate::slashes::Subject;
 use crate::store::Context;
 
 /// Write all keys at one revision as JSON
@@ -41,14 +39,8 @@ pub(crate) struct Snapshot {
     force: bool,
 }
 
-impl Run for Snapshot {
-    const READS_ONCE: bool = true;
-
-    fn subject(&self) -> Option<Subject> {
-        Some(Subject::Directory(self.prefix.first().cloned().unwrap_or_default()))
-    }
-
-    async fn run(self, context: Context) -> Result<(), Failure> {
+impl Snapshot {
+    pub(super) async fn run(self, context: &mut Context) -> Result<(), Failure> {
         let file = self.file.filter(|file| file.as_os_str() != "-");
         let destination = file.map_or(Destination::Stdout(Writer::DUMP), |file| Destination::File(file, Writer::DUMP));
         let Self { prefix: prefixes, force, allow_empty, .. } = self;

@@ -7,7 +7,6 @@ use kvdb::prelude::*;
 use kvdb::{Capabilities, Error, ErrorKind, MemberInfo};
 use serde_json::json;
 
-use super::Run;
 use super::cluster::{health_table, list_members, member_json};
 use crate::arguments;
 use crate::failure::Failure;
@@ -45,43 +44,41 @@ struct Health<'m> {
     leader: Option<&'m str>,
 }
 
-impl Run for Status {
-    async fn run(self, context: Context) -> Result<(), Failure> {
-        context
-            .with_store(async |kv, out| {
-                if !kv.capabilities().contains(Capabilities::MEMBERS) {
-                    kv.get("ready").timeout(self.within).await?;
-                    if let Some((_, advice)) = kv.info().details.iter().find(|(name, _)| *name == details::ADVICE) {
-                        note(advice);
-                    }
-                    return out.print(
-                        || json!({ "healthy": true, "quorum": null, "leader": null, "members": [] }),
-                        || "healthy: the store replies to a read".to_owned(),
-                    );
-                }
-                let members = match list_members(kv, Some(self.within)).await {
-                    Err(Failure::Store(denied)) if *denied.kind() == ErrorKind::PermissionDenied => {
-                        return quorum_only(kv, denied, out).await;
-                    }
-                    members => members?,
-                };
-                let mut health = Health::of(&members);
-                // A member still votes even if it has an alarm or is unreachable from here.
-                health.quorum = health.quorum || serves_reads(kv, self.within).await;
-                out.print(
-                    || {
-                        json!({
-                            "healthy": health.healthy,
-                            "quorum": health.quorum,
-                            "leader": health.leader,
-                            "members": members.values().map(member_json).collect::<Vec<_>>(),
-                        })
-                    },
-                    || format!("{}\n{}", health_table(&members), health.text()),
-                )?;
-                if health.healthy { Ok(()) } else { Err(Failure::Exit(1)) }
-            })
-            .await
+impl Status {
+    pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
+        let kv = context.kv().await?;
+        let out = context.out;
+        if !kv.capabilities().contains(Capabilities::MEMBERS) {
+            kv.get("ready").timeout(self.within).await?;
+            if let Some((_, advice)) = kv.info().details.iter().find(|(name, _)| *name == details::ADVICE) {
+                note(advice);
+            }
+            return out.print(
+                || json!({ "healthy": true, "quorum": null, "leader": null, "members": [] }),
+                || "healthy: the store replies to a read".to_owned(),
+            );
+        }
+        let members = match list_members(kv, Some(self.within)).await {
+            Err(Failure::Store(denied)) if *denied.kind() == ErrorKind::PermissionDenied => {
+                return quorum_only(kv, denied, out).await;
+            }
+            members => members?,
+        };
+        let mut health = Health::of(&members);
+        // A member still votes even if it has an alarm or is unreachable from here.
+        health.quorum = health.quorum || serves_reads(kv, self.within).await;
+        out.print(
+            || {
+                json!({
+                    "healthy": health.healthy,
+                    "quorum": health.quorum,
+                    "leader": health.leader,
+                    "members": members.values().map(member_json).collect::<Vec<_>>(),
+                })
+            },
+            || format!("{}\n{}", health_table(&members), health.text()),
+        )?;
+        if health.healthy { Ok(()) } else { Err(Failure::Exit(1)) }
     }
 }
 

@@ -1,11 +1,11 @@
 use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt as _;
 use std::time::Duration;
 
 use clap::Args;
 use kvdb::prelude::*;
 use kvdb::recipes::PersistentLease;
 
-use super::Run;
 use crate::failure::Failure;
 use crate::job::{self, Grace, Job, JobOptions};
 use crate::owned_key::{OwnedKeyOptions, held};
@@ -45,40 +45,30 @@ pub(crate) struct Temp {
     command: Vec<OsString>,
 }
 
-impl Run for Temp {
-    const COORDINATES: bool = true;
-    const OUTLASTS_OUTAGES: bool = true;
-
-    fn missing_file(&self) -> MissingFile {
-        MissingFile::Create
-    }
-
-    fn subject(&self) -> Option<Subject> {
-        Some(Subject::Key(self.key.clone()))
-    }
-
-    async fn run(self, context: Context) -> Result<(), Failure> {
-        use std::os::unix::ffi::OsStringExt as _;
+impl Temp {
+    pub(super) async fn run(self, context: &mut Context) -> Result<(), Failure> {
+        context.coordinates = true;
+        context.outlasts_outages = true;
+        context.missing_file = MissingFile::Create;
+        context.subject = Some(Subject::Key(self.key.clone()));
         let value = Bytes::from(self.value.into_vec());
         let mut variables = context.for_child();
-        outage::with_store(&context, Duration::MAX, async |kv, _| {
-            // Signals are caught only once the store is open. An earlier signal ends the process directly.
-            let mut signals = Signals::for_job()?;
-            let create = async {
-                self.owned.report_wait(kv, &self.key).await;
-                let lease = PersistentLease::new(kv, &self.key, value, self.owned.lease()).await?;
-                lease.ready().await?;
-                Ok(lease)
-            };
-            let lease = signals.interrupt(async { create.await.map_err(OwnedKeyOptions::explain) }).await?;
-            variables.push(("KVDB_KEY", key::shown(lease.key()).into_owned()));
-            let key = held(lease.states(), lease.key());
-            let ended = Job::new(&self.command, &variables, self.job, Grace::SELF_HEALING).run(key, &mut signals).await;
-            let closed = lease.close().await;
-            let status = ended?;
-            job::report_release("key", closed);
-            job::exit_like(status)
-        })
-        .await
+        let kv = outage::open(context, Duration::MAX).await?;
+        // Signals are caught only once the store is open. An earlier signal ends the process directly.
+        let mut signals = Signals::for_job()?;
+        let create = async {
+            self.owned.report_wait(kv, &self.key).await;
+            let lease = PersistentLease::new(kv, &self.key, value, self.owned.lease()).await?;
+            lease.ready().await?;
+            Ok(lease)
+        };
+        let lease = signals.interrupt(async { create.await.map_err(OwnedKeyOptions::explain) }).await?;
+        variables.push(("KVDB_KEY", key::shown(lease.key()).into_owned()));
+        let key = held(lease.states(), lease.key());
+        let ended = Job::new(&self.command, &variables, self.job, Grace::SELF_HEALING).run(key, &mut signals).await;
+        let closed = lease.close().await;
+        let status = ended?;
+        job::report_release("key", closed);
+        job::exit_like(status)
     }
 }

@@ -7,7 +7,6 @@ use kvdb::ListOptions;
 use kvdb::prelude::*;
 use serde_json::json;
 
-use super::Run;
 use crate::empty_directory::{self, USE_GET};
 use crate::failure::Failure;
 use crate::files::Expiry;
@@ -42,30 +41,25 @@ pub(crate) struct Tree {
     depth: Option<usize>,
 }
 
-impl Run for Tree {
-    const READS_ONCE: bool = true;
-
-    fn subject(&self) -> Option<Subject> {
-        Some(Subject::Directory(self.directory.clone()))
-    }
-
-    async fn run(self, context: Context) -> Result<(), Failure> {
-        let mut drawing = context
-            .with_store(async |kv, out| {
-                let prefix = key::directory(&kv.info().stored_name(&self.directory));
-                let mut drawing = Drawing::new(prefix, self.depth.unwrap_or(LEVELS), out);
-                let mut pages = kv.list_opts(Target::Tree(&self.directory), ListOptions::default()).await?;
-                let mut is_empty = true;
-                while let Some(page) = pages.next().await.transpose()? {
-                    is_empty &= page.pairs.is_empty();
-                    page.pairs.iter().for_each(|pair| drawing.add(pair));
-                }
-                if is_empty {
-                    empty_directory::explain(&context, &[kv], &self.directory, USE_GET).await;
-                }
-                Ok(drawing)
-            })
-            .await?;
+impl Tree {
+    pub(super) async fn run(self, context: &mut Context) -> Result<(), Failure> {
+        context.reads_once = true;
+        context.subject = Some(Subject::Directory(self.directory.clone()));
+        let kv = context.kv().await?;
+        let prefix = key::directory(&kv.info().stored_name(&self.directory));
+        let mut drawing = Drawing::new(prefix, self.depth.unwrap_or(LEVELS), context.out);
+        let mut pages = kv.list_opts(Target::Tree(&self.directory), ListOptions::default()).await?;
+        let mut is_empty = true;
+        while let Some(page) = pages.next().await.transpose()? {
+            is_empty &= page.pairs.is_empty();
+            page.pairs.iter().for_each(|pair| drawing.add(pair));
+        }
+        if is_empty {
+            empty_directory::explain(context, &[kv], &self.directory, USE_GET).await;
+        }
+        // Close the store first, because a slow reader of the output must not keep it open.
+        drop(pages);
+        context.close(Ok(())).await?;
         let mut to = BufWriter::new(io::stdout().lock());
         if drawing.out.is_json() {
             drawing.json(&mut to)?;
@@ -237,7 +231,7 @@ mod tests {
     #[test]
     fn the_joined_names_on_the_path_to_a_value_are_its_key() {
         let keys = ["a", "a/b/c", "a/d", "e", "a/", "/a/x", "a//y", "/", "//"];
-        let mut drawing = Drawing::new(String::new(), LEVELS, Output::PLAIN);
+        let mut drawing = Drawing::new(String::new(), LEVELS, Output::default());
         for key in keys {
             drawing.add(&KvPair::new(key, key));
         }

@@ -1,8 +1,7 @@
 use clap::Args;
 
-use super::Run;
 use crate::failure::Failure;
-use crate::store::{Context, MissingFile};
+use crate::store::Context;
 
 /// Show keys, locks and queues in the browser
 #[derive(Debug, Args)]
@@ -22,29 +21,24 @@ pub(crate) struct Ui {
     port: u16,
 }
 
-impl Run for Ui {
-    const OUTLASTS_OUTAGES: bool = true;
-
-    fn missing_file(&self) -> MissingFile {
-        if self.write { MissingFile::Create } else { MissingFile::Refuse }
-    }
-
+impl Ui {
     #[cfg(feature = "ui")]
-    async fn run(self, context: Context) -> Result<(), Failure> {
+    pub(super) async fn run(self, context: &mut Context) -> Result<(), Failure> {
+        context.outlasts_outages = true;
+        if self.write {
+            context.missing_file = crate::store::MissingFile::Create;
+        }
         let title = crate::store::describe(context.uri());
         let failed = |error| Failure::Io(format!("cannot serve the web UI on port {}", self.port), error);
-        context
-            .with_store(async |kv, out| {
-                let mut signals = crate::signals::Signals::listen()?;
-                let page = kvdb_ui::Page::bind(kv, &title, self.port).await.map_err(failed)?.writable(self.write);
-                out.print(|| serde_json::json!({ "url": page.url() }), || page.url())?;
-                signals.end(async { page.serve().await.map_err(failed) }).await
-            })
-            .await
+        let kv = context.kv().await?;
+        let mut signals = crate::signals::Signals::listen()?;
+        let page = kvdb_ui::Page::bind(kv, &title, self.port).await.map_err(failed)?.writable(self.write);
+        context.out.print(|| serde_json::json!({ "url": page.url() }), || page.url())?;
+        signals.end(async { page.serve().await.map_err(failed) }).await
     }
 
     #[cfg(not(feature = "ui"))]
-    async fn run(self, _: Context) -> Result<(), Failure> {
+    pub(super) async fn run(self, _: &Context) -> Result<(), Failure> {
         Err(Failure::Usage("this kvdb was built without the web UI: install it with `--features ui`".to_owned()))
     }
 }

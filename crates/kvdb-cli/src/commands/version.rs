@@ -2,7 +2,6 @@ use clap::Args;
 use kvdb::backend::BackendFactory;
 use serde_json::json;
 
-use super::Run;
 use super::backends::is_file;
 use crate::failure::Failure;
 use crate::store::Context;
@@ -17,10 +16,8 @@ Examples:
 The version of the store is printed if --store or KVDB_URL names one. On an etcd with users, only root can read it.")]
 pub(crate) struct Version {}
 
-impl Run for Version {
-    const USES_STORE: bool = false;
-
-    async fn run(self, context: Context) -> Result<(), Failure> {
+impl Version {
+    pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let (command, commit) = (env!("CARGO_PKG_VERSION"), option_env!("KVDB_COMMIT"));
         let backends = kvdb::backends();
         // Query the store only if the user named one, because the default file may not exist.

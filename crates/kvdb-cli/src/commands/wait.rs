@@ -1,4 +1,5 @@
 use std::ffi::OsString;
+use std::os::unix::ffi::OsStrExt as _;
 use std::time::{Duration, Instant};
 
 use clap::Args;
@@ -7,7 +8,6 @@ use kvdb::prelude::*;
 use kvdb::recipes::{Condition, wait_for, wait_for_within};
 use serde_json::json;
 
-use super::Run;
 use super::watch::note_directory;
 use crate::failure::Failure;
 use crate::output::{self, Output};
@@ -44,29 +44,21 @@ pub(crate) struct Wait {
     after: Option<u64>,
 }
 
-impl Run for Wait {
-    const OUTLASTS_OUTAGES: bool = true;
-
-    fn subject(&self) -> Option<Subject> {
-        Some(Subject::Key(self.key.clone()))
-    }
-
-    async fn run(self, mut context: Context) -> Result<(), Failure> {
+impl Wait {
+    pub(super) async fn run(self, context: &mut Context) -> Result<(), Failure> {
+        context.outlasts_outages = true;
+        context.subject = Some(Subject::Key(self.key.clone()));
         // Here `--timeout` limits the whole wait, not each call.
         let timeout = context.timeout.take();
         let started = Instant::now();
-        let wait = async |kv: &Handle, out| {
-            // Round down to whole seconds, so that a fast startup doesn't change the time in the timeout message.
-            let spent = Duration::from_secs(started.elapsed().as_secs());
-            let left = timeout.map(|time| time.checked_sub(spent).unwrap_or(time));
-            let waiting = note_directory(kv, &self.key, &context).then(|()| self.wait(kv, left, out));
-            Signals::listen()?.interrupt(waiting).await
-        };
-        outage::with_store(&context, timeout.unwrap_or(Duration::MAX), wait).await
+        let kv = outage::open(context, timeout.unwrap_or(Duration::MAX)).await?;
+        // Round down to whole seconds, so that a fast startup doesn't change the time in the timeout message.
+        let spent = Duration::from_secs(started.elapsed().as_secs());
+        let left = timeout.map(|time| time.checked_sub(spent).unwrap_or(time));
+        let waiting = note_directory(kv, &self.key, context).then(|()| self.wait(kv, left, context.out));
+        Signals::listen()?.interrupt(waiting).await
     }
-}
 
-impl Wait {
     async fn wait(&self, kv: &Handle, timeout: Option<Duration>, out: Output) -> Result<(), Failure> {
         let condition = self.condition();
         let pair = match timeout {
@@ -81,7 +73,6 @@ impl Wait {
     }
 
     fn condition(&self) -> Condition {
-        use std::os::unix::ffi::OsStrExt as _;
         match (&self.value, self.after) {
             _ if self.absent => Condition::Absent,
             (Some(value), _) => Condition::Value(Bytes::copy_from_slice(value.as_bytes())),

@@ -10,7 +10,6 @@ use kvdb::{WatchOptions, WatchStart};
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::Run;
 use crate::child::Variables;
 use crate::empty_directory::{self, HINT_TIMEOUT};
 use crate::failure::Failure;
@@ -87,49 +86,32 @@ enum GapAction {
 /// The longest value in KVDB_VALUE. Linux allows 128 KiB for one variable, including its name.
 const VARIABLE_BYTES: usize = 100 << 10;
 
-impl Run for Watch {
-    const OUTLASTS_OUTAGES: bool = true;
-
-    fn missing_file(&self) -> MissingFile {
-        MissingFile::Create
-    }
-
-    fn subject(&self) -> Option<Subject> {
-        let name = self.key.clone().unwrap_or_default();
-        (!self.prefix).then_some(if self.tree { Subject::Directory(name) } else { Subject::Key(name) })
-    }
-
-    async fn run(self, context: Context) -> Result<(), Failure> {
-        let store = context.for_child();
-        let watch = async |kv: &Handle, out| {
-            let mut signals = if self.exec.is_some() { Signals::for_job() } else { Signals::listen() }?;
-            let Some(mut changes) = signals.end(async { self.open(kv, &context).await.map(Some) }).await? else {
-                return Ok(());
-            };
-            while !signals.received
-                && let (Some(burst), Some(command)) =
-                    (signals.end(self.next_burst(&mut changes, out)).await?, &self.exec)
-            {
-                execute(command, &store, &burst, &mut signals).await?;
-            }
-            Ok(())
-        };
-        outage::with_store(&context, outage::start_limit(&context), watch).await.map_err(advise)
-    }
-}
-
-fn advise(failure: Failure) -> Failure {
-    match failure {
-        Failure::Store(error)
-            if matches!(error.kind(), ErrorKind::Compacted { .. } | ErrorKind::FutureRevision { .. }) =>
-        {
-            Failure::with_hint(&error, "--on-gap resync continues after such a gap")
-        }
-        failure => failure,
-    }
-}
-
 impl Watch {
+    pub(super) async fn run(self, context: &mut Context) -> Result<(), Failure> {
+        context.outlasts_outages = true;
+        context.missing_file = MissingFile::Create;
+        let name = self.key.clone().unwrap_or_default();
+        context.subject =
+            (!self.prefix).then_some(if self.tree { Subject::Directory(name) } else { Subject::Key(name) });
+        self.watch(context).await.map_err(advise)
+    }
+
+    async fn watch(&self, context: &Context) -> Result<(), Failure> {
+        let store = context.for_child();
+        let kv = outage::open(context, outage::start_limit(context)).await?;
+        let mut signals = if self.exec.is_some() { Signals::for_job() } else { Signals::listen() }?;
+        let Some(mut changes) = signals.end(async { self.open(kv, context).await.map(Some) }).await? else {
+            return Ok(());
+        };
+        while !signals.received
+            && let (Some(burst), Some(command)) =
+                (signals.end(self.next_burst(&mut changes, context.out)).await?, &self.exec)
+        {
+            execute(command, &store, &burst, &mut signals).await?;
+        }
+        Ok(())
+    }
+
     async fn open(&self, kv: &Handle, context: &Context) -> Result<kvdb::Watch, Failure> {
         let key = self.key.as_deref().unwrap_or_default();
         let target = if self.prefix {
@@ -185,6 +167,17 @@ impl Watch {
                 });
             }
         }
+    }
+}
+
+fn advise(failure: Failure) -> Failure {
+    match failure {
+        Failure::Store(error)
+            if matches!(error.kind(), ErrorKind::Compacted { .. } | ErrorKind::FutureRevision { .. }) =>
+        {
+            Failure::with_hint(&error, "--on-gap resync continues after such a gap")
+        }
+        failure => failure,
     }
 }
 

@@ -4,7 +4,6 @@ use clap::{Args, ValueEnum};
 use kvdb::prelude::*;
 use serde_json::{Value, json};
 
-use super::Run;
 use crate::arguments;
 use crate::failure::Failure;
 use crate::output::{Output, note};
@@ -66,28 +65,20 @@ pub(super) enum Kind {
     Lock,
 }
 
-impl Run for Bench {
-    fn missing_file(&self) -> MissingFile {
-        MissingFile::Create
-    }
-
-    async fn run(self, context: Context) -> Result<(), Failure> {
-        let mut signals = Signals::listen()?;
-        context
-            .with_store(async |kv, out| {
-                let directory = format!("kvdb-bench/{:016x}", rand::random::<u64>());
-                let workload = Workload::new(kv, self.kind, &directory, self.keys, self.value_size);
-                let outcome = self.measure(&workload, &mut signals, out).await;
-                let cleaned = kv.delete_tree(&directory).timeout(Duration::from_mins(1)).await;
-                outcome?;
-                cleaned?;
-                Ok(())
-            })
-            .await
-    }
-}
-
 impl Bench {
+    pub(super) async fn run(self, context: &mut Context) -> Result<(), Failure> {
+        context.missing_file = MissingFile::Create;
+        let mut signals = Signals::listen()?;
+        let kv = context.kv().await?;
+        let directory = format!("kvdb-bench/{:016x}", rand::random::<u64>());
+        let workload = Workload::new(kv, self.kind, &directory, self.keys, self.value_size);
+        let outcome = self.measure(&workload, &mut signals, context.out).await;
+        let cleaned = kv.delete_tree(&directory).timeout(Duration::from_mins(1)).await;
+        outcome?;
+        cleaned?;
+        Ok(())
+    }
+
     async fn measure(&self, workload: &Workload, signals: &mut Signals, out: Output) -> Result<(), Failure> {
         tokio::select! {
             prepared = workload.prepare() => prepared?,

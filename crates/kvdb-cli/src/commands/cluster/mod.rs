@@ -8,7 +8,6 @@ use kvdb::prelude::*;
 use kvdb::{AdminReply, AdminRequest, CallOptions, MemberInfo};
 use serde_json::json;
 
-use super::Run;
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::store::{Context, MissingFile, has_option};
@@ -79,63 +78,61 @@ struct Member {
     host: (String, u16),
 }
 
-impl Run for Cluster {
-    /// A file store has no cluster, so report that rather than a missing file.
-    fn missing_file(&self) -> MissingFile {
-        MissingFile::Empty
-    }
-
-    async fn run(self, mut context: Context) -> Result<(), Failure> {
+impl Cluster {
+    pub(super) async fn run(self, context: &mut Context) -> Result<(), Failure> {
+        // A file store has no cluster, so report that rather than a missing file.
+        context.missing_file = MissingFile::Empty;
         let timeout = context.timeout;
         if matches!(self.action, Action::Defragment { .. }) && has_option(context.uri(), "timeout") {
             // `--timeout` limits the defragmentation, and the URI's `timeout` option limits all other calls.
             context.timeout = None;
         }
-        context.with_store(async |kv, out| run(self.action, timeout, kv, out).await).await
-    }
-}
-
-async fn run(action: Action, timeout: Option<Duration>, kv: &Handle, out: Output) -> Result<(), Failure> {
-    match action {
-        Action::Members => {
-            let members = list_members(kv, None).await?;
-            if out.is_json() {
-                return members.values().try_for_each(|member| out.line(&member_json(member).to_string()));
+        let kv = context.kv().await?;
+        let out = context.out;
+        match self.action {
+            Action::Members => {
+                let members = list_members(kv, None).await?;
+                if out.is_json() {
+                    return members.values().try_for_each(|member| out.line(&member_json(member).to_string()));
+                }
+                out.line(&member_table(&members))
             }
-            out.line(&member_table(&members))
-        }
-        Action::Add(Member { name, host: (host, port) }) => {
-            peer_urls(kv, AdminRequest::AddMember { host, port, name }, out).await
-        }
-        Action::Learner(Member { name, host: (host, port) }) => {
-            peer_urls(kv, AdminRequest::AddLearner { host, port, name }, out).await
-        }
-        Action::Update(Member { name, host: (host, port) }) => {
-            peer_urls(kv, AdminRequest::UpdateMember { host, port, name }, out).await
-        }
-        Action::Promote { id } => {
-            kv.admin(AdminRequest::PromoteMember { id }).await?;
-            out.print(|| json!({ "id": format!("{id:x}"), "promoted": true }), || format!("{id:x} votes"))
-        }
-        Action::Remove { id: Some(id), .. } => {
-            kv.admin(AdminRequest::RemoveMemberById { id }).await?;
-            out.print(|| json!({ "id": format!("{id:x}"), "removed": true }), || format!("removed {id:x}"))
-        }
-        Action::Remove { name, host, .. } => {
-            let (name, host) = (name.unwrap_or_default(), host.unwrap_or_default());
-            kv.admin(AdminRequest::RemoveMember { name: name.clone(), host }).await?;
-            out.print(|| json!({ "name": name, "removed": true }), || format!("removed {name}"))
-        }
-        Action::Defragment { endpoint } => {
-            let timeout = timeout.unwrap_or(AdminRequest::DEFRAGMENT_TIMEOUT);
-            kv.admin(AdminRequest::Defragment { endpoint: endpoint.clone(), timeout }).await?;
-            out.print(|| json!({ "endpoint": endpoint, "defragmented": true }), || format!("defragmented {endpoint}"))
-        }
-        Action::Endpoints => {
-            let AdminReply::Endpoints(endpoints) = kv.admin(AdminRequest::Endpoints).await? else {
-                return Err(unexpected());
-            };
-            out.print(|| json!({ "endpoints": endpoints }), || endpoints.join("\n"))
+            Action::Add(Member { name, host: (host, port) }) => {
+                peer_urls(kv, AdminRequest::AddMember { host, port, name }, out).await
+            }
+            Action::Learner(Member { name, host: (host, port) }) => {
+                peer_urls(kv, AdminRequest::AddLearner { host, port, name }, out).await
+            }
+            Action::Update(Member { name, host: (host, port) }) => {
+                peer_urls(kv, AdminRequest::UpdateMember { host, port, name }, out).await
+            }
+            Action::Promote { id } => {
+                kv.admin(AdminRequest::PromoteMember { id }).await?;
+                out.print(|| json!({ "id": format!("{id:x}"), "promoted": true }), || format!("{id:x} votes"))
+            }
+            Action::Remove { id: Some(id), .. } => {
+                kv.admin(AdminRequest::RemoveMemberById { id }).await?;
+                out.print(|| json!({ "id": format!("{id:x}"), "removed": true }), || format!("removed {id:x}"))
+            }
+            Action::Remove { name, host, .. } => {
+                let (name, host) = (name.unwrap_or_default(), host.unwrap_or_default());
+                kv.admin(AdminRequest::RemoveMember { name: name.clone(), host }).await?;
+                out.print(|| json!({ "name": name, "removed": true }), || format!("removed {name}"))
+            }
+            Action::Defragment { endpoint } => {
+                let timeout = timeout.unwrap_or(AdminRequest::DEFRAGMENT_TIMEOUT);
+                kv.admin(AdminRequest::Defragment { endpoint: endpoint.clone(), timeout }).await?;
+                out.print(
+                    || json!({ "endpoint": endpoint, "defragmented": true }),
+                    || format!("defragmented {endpoint}"),
+                )
+            }
+            Action::Endpoints => {
+                let AdminReply::Endpoints(endpoints) = kv.admin(AdminRequest::Endpoints).await? else {
+                    return Err(unexpected());
+                };
+                out.print(|| json!({ "endpoints": endpoints }), || endpoints.join("\n"))
+            }
         }
     }
 }

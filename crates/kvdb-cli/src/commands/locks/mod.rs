@@ -8,7 +8,6 @@ use kvdb::prelude::*;
 use kvdb::recipes::{LockInspector, LockState};
 use serde_json::{Value, json};
 
-use super::Run;
 use crate::failure::Failure;
 use crate::layout::table;
 use crate::output::{Output, brief, milliseconds, note, value_json};
@@ -62,49 +61,44 @@ struct Break {
     yes: bool,
 }
 
-impl Run for Locks {
-    async fn run(self, context: Context) -> Result<(), Failure> {
-        context
-            .with_store(async |kv, out| {
-                let inspector = LockInspector::new(kv);
-                let mut locks = inspector.list().await?;
-                if let Some(name) = self.name.as_ref().map(|name| kv.info().stored_name(name)) {
-                    locks.retain(|lock| lock.name == name || shards::set_of(lock) == Some(&name));
-                    locks.sort_by_key(shards::number);
+impl Locks {
+    pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
+        let kv = context.kv().await?;
+        let out = context.out;
+        let inspector = LockInspector::new(kv);
+        let mut locks = inspector.list().await?;
+        if let Some(name) = self.name.as_ref().map(|name| kv.info().stored_name(name)) {
+            locks.retain(|lock| lock.name == name || shards::set_of(lock) == Some(&name));
+            locks.sort_by_key(shards::number);
+        }
+        match self.action {
+            Some(Action::Break(lock)) => return lock.run(kv, &locks, out).await,
+            None if out.is_json() => locks.iter().try_for_each(|lock| out.line(&lock_json(lock).to_string()))?,
+            None if locks.is_empty() => note(&match self.name.as_deref().map(key::shown) {
+                Some(name) if name == "ls" || name == "list" => {
+                    format!("no lock is named `{name}`; `kvdb locks` lists all")
                 }
-                match self.action {
-                    Some(Action::Break(lock)) => return lock.run(kv, &locks, out).await,
-                    None if out.is_json() => {
-                        locks.iter().try_for_each(|lock| out.line(&lock_json(lock).to_string()))?
-                    }
-                    None if locks.is_empty() => note(&match self.name.as_deref().map(key::shown) {
-                        Some(name) if name == "ls" || name == "list" => {
-                            format!("no lock is named `{name}`; `kvdb locks` lists all")
-                        }
-                        Some(name) => format!(
-                            "no lock found that is named `{name}`; `kvdb locks` lists all: {}",
-                            inspector.scope()
-                        ),
-                        None => format!("no lock found: {}", inspector.scope()),
-                    }),
-                    None => {
-                        let is_folded = |lock: &&LockState| self.name.is_none() && shards::set_of(lock).is_some();
-                        let (mut sets, single): (Vec<_>, Vec<_>) = locks.iter().partition(is_folded);
-                        sets.sort_by_key(|lock| shards::set_of(lock));
-                        let sets = sets.chunk_by(|a, b| shards::set_of(a) == shards::set_of(b)).flat_map(shards::rows);
-                        let all = single.into_iter().flat_map(rows).chain(sets);
-                        out.line(&table(["NAME", "KIND", "STATE", "ID", "AGE", "TOKEN"], all))?;
-                    }
+                Some(name) => {
+                    format!("no lock found that is named `{name}`; `kvdb locks` lists all: {}", inspector.scope())
                 }
-                // With `--json`, skip the search if locks were found, so that scripts don't wait for it.
-                if (locks.is_empty() || !out.is_json())
-                    && let Some(text) = other_domains(&inspector).await
-                {
-                    note(&text);
-                }
-                Ok(())
-            })
-            .await
+                None => format!("no lock found: {}", inspector.scope()),
+            }),
+            None => {
+                let is_folded = |lock: &&LockState| self.name.is_none() && shards::set_of(lock).is_some();
+                let (mut sets, single): (Vec<_>, Vec<_>) = locks.iter().partition(is_folded);
+                sets.sort_by_key(|lock| shards::set_of(lock));
+                let sets = sets.chunk_by(|a, b| shards::set_of(a) == shards::set_of(b)).flat_map(shards::rows);
+                let all = single.into_iter().flat_map(rows).chain(sets);
+                out.line(&table(["NAME", "KIND", "STATE", "ID", "AGE", "TOKEN"], all))?;
+            }
+        }
+        // With `--json`, skip the search if locks were found, so that scripts don't wait for it.
+        if (locks.is_empty() || !out.is_json())
+            && let Some(text) = other_domains(&inspector).await
+        {
+            note(&text);
+        }
+        Ok(())
     }
 }
 

@@ -18,7 +18,6 @@ use kvdb::recipes::{self, DeadJob, Job, QueueStats};
 use serde_json::json;
 
 use self::jobs::{List, rfc3339};
-use super::Run;
 use super::lock::this_process;
 use crate::child::{self, Variables};
 use crate::failure::Failure;
@@ -148,78 +147,68 @@ struct Work {
     command: Vec<OsString>,
 }
 
-impl Run for Queue {
-    const COORDINATES: bool = true;
-
-    fn missing_file(&self) -> MissingFile {
+impl Queue {
+    pub(super) async fn run(self, context: &mut Context) -> Result<(), Failure> {
+        context.coordinates = true;
         if matches!(self.action, Action::Put { .. } | Action::Work(_)) {
-            MissingFile::Create
-        } else {
-            MissingFile::Refuse
+            context.missing_file = MissingFile::Create;
         }
-    }
-
-    async fn run(self, mut context: Context) -> Result<(), Failure> {
         let is_patient = matches!(&self.action, Action::Work(work) if !work.until_empty || context.timeout.is_none());
         context.outlasts_outages = is_patient;
-        let place = describe(context.uri());
-        let store = context.for_child();
         let job = match &self.action {
-            Action::Put { name, value, .. } if value == "-" => super::put::read_value(Path::new("-"), name, &context)?,
+            Action::Put { name, value, .. } if value == "-" => super::put::read_value(Path::new("-"), name, context)?,
             Action::Put { value, .. } => Bytes::from(value.clone()),
             _ => Bytes::new(),
         };
-        let act = async |kv: &Handle, out: Output| {
-            let domain = key::shown(&kv.info().domain).into_owned();
-            let place = if domain.is_empty() { place } else { format!("{place}, domain `{domain}`") };
-            // A queue without jobs or workers has no keys, so it is indistinguishable from a misspelled name. Under
-            // cron an empty queue is normal, so `work --until-empty` prints the note only at a terminal.
-            let name = match &self.action {
-                Action::Work(work) if work.until_empty && std::io::stderr().is_terminal() => Some(&work.name),
-                Action::Stats { name: Some(name) } | Action::Dead { name } | Action::Cancel { name, .. } => Some(name),
-                Action::Ls(list) => Some(&list.name),
-                Action::Retry(jobs) | Action::Drop { jobs, .. } => Some(&jobs.name),
-                _ => None,
-            };
-            if let Some(name) = name.filter(|_| !out.is_json()) {
-                match is_in_use(kv, name).await {
-                    Ok(false) => {
-                        note(&format!("the queue `{}` has no jobs in {place}; check its name", key::shown(name)))
-                    }
-                    Err(error) if error.is_transient() && !is_patient => return Err(error.into()),
-                    _ => {}
-                }
-            }
-            match self.action {
-                Action::Put { name, delay, .. } => {
-                    let id = recipes::Queue::new(kv, &name).after(delay.unwrap_or_default()).put(job).await?;
-                    out.print(|| json!({ "id": id }), || id.clone())
-                }
-                Action::Work(work) => work.run(kv, &store, is_patient, out).await,
-                Action::Stats { name } => stats(kv, name, &place, out).await,
-                Action::Dead { name } => {
-                    let dead = recipes::Queue::new(kv, &name).dead_jobs().await?;
-                    dead.into_iter().try_for_each(|job| print_dead(job, out))
-                }
-                Action::Drop { jobs: Chosen { name, ids, all }, yes } => {
-                    let queue = recipes::Queue::new(kv, &name);
-                    let ids = if all { dead_ids(&queue).await? } else { ids };
-                    if all && !yes && !ids.is_empty() {
-                        let question = format!("delete all dead jobs of `{}` ({})", key::shown(&name), ids.len());
-                        confirm(&question, "add --yes to do it")?;
-                    }
-                    jobs::change_each(kv, &name, &ids, jobs::discard, out).await
-                }
-                Action::Retry(Chosen { name, all: true, .. }) => {
-                    let ids = dead_ids(&recipes::Queue::new(kv, &name)).await?;
-                    jobs::change_each(kv, &name, &ids, jobs::revive, out).await
-                }
-                Action::Retry(Chosen { name, ids, .. }) => jobs::change_each(kv, &name, &ids, jobs::retry, out).await,
-                Action::Cancel { name, ids } => jobs::change_each(kv, &name, &ids, jobs::cancel, out).await,
-                Action::Ls(list) => list.run(kv, out).await,
-            }
+        let kv = outage::open(context, if is_patient { Duration::MAX } else { Duration::ZERO }).await?;
+        let out = context.out;
+        let place = describe(context.uri());
+        let domain = key::shown(&kv.info().domain).into_owned();
+        let place = if domain.is_empty() { place } else { format!("{place}, domain `{domain}`") };
+        // A queue without jobs or workers has no keys, so it is indistinguishable from a misspelled name. Under
+        // cron an empty queue is normal, so `work --until-empty` prints the note only at a terminal.
+        let name = match &self.action {
+            Action::Work(work) if work.until_empty && std::io::stderr().is_terminal() => Some(&work.name),
+            Action::Stats { name: Some(name) } | Action::Dead { name } | Action::Cancel { name, .. } => Some(name),
+            Action::Ls(list) => Some(&list.name),
+            Action::Retry(jobs) | Action::Drop { jobs, .. } => Some(&jobs.name),
+            _ => None,
         };
-        outage::with_store(&context, if is_patient { Duration::MAX } else { Duration::ZERO }, act).await
+        if let Some(name) = name.filter(|_| !out.is_json()) {
+            match is_in_use(kv, name).await {
+                Ok(false) => note(&format!("the queue `{}` has no jobs in {place}; check its name", key::shown(name))),
+                Err(error) if error.is_transient() && !is_patient => return Err(error.into()),
+                _ => {}
+            }
+        }
+        match self.action {
+            Action::Put { name, delay, .. } => {
+                let id = recipes::Queue::new(kv, &name).after(delay.unwrap_or_default()).put(job).await?;
+                out.print(|| json!({ "id": id }), || id.clone())
+            }
+            Action::Work(work) => work.run(kv, context).await,
+            Action::Stats { name } => stats(kv, name, &place, out).await,
+            Action::Dead { name } => {
+                let dead = recipes::Queue::new(kv, &name).dead_jobs().await?;
+                dead.into_iter().try_for_each(|job| print_dead(job, out))
+            }
+            Action::Drop { jobs: Chosen { name, ids, all }, yes } => {
+                let queue = recipes::Queue::new(kv, &name);
+                let ids = if all { dead_ids(&queue).await? } else { ids };
+                if all && !yes && !ids.is_empty() {
+                    let question = format!("delete all dead jobs of `{}` ({})", key::shown(&name), ids.len());
+                    confirm(&question, "add --yes to do it")?;
+                }
+                jobs::change_each(kv, &name, &ids, jobs::discard, out).await
+            }
+            Action::Retry(Chosen { name, all: true, .. }) => {
+                let ids = dead_ids(&recipes::Queue::new(kv, &name)).await?;
+                jobs::change_each(kv, &name, &ids, jobs::revive, out).await
+            }
+            Action::Retry(Chosen { name, ids, .. }) => jobs::change_each(kv, &name, &ids, jobs::retry, out).await,
+            Action::Cancel { name, ids } => jobs::change_each(kv, &name, &ids, jobs::cancel, out).await,
+            Action::Ls(list) => list.run(kv, out).await,
+        }
     }
 }
 
@@ -299,7 +288,9 @@ const LAST_LOOK: Duration = Duration::from_millis(250);
 const OWN_SIGNAL: Duration = Duration::from_millis(100);
 
 impl Work {
-    async fn run(self, kv: &Handle, store: &Variables, is_patient: bool, out: Output) -> Result<(), Failure> {
+    async fn run(self, kv: &Handle, context: &Context) -> Result<(), Failure> {
+        let store = &context.for_child();
+        let is_patient = context.outlasts_outages;
         let ttl = self.ttl.unwrap_or_else(|| kv.limits().nearest_ttl(DEFAULT_TTL));
         let grace = Grace::of_job(kv, ttl, self.grace)?;
         let mut queue = recipes::Queue::new(kv, &self.name).ttl(ttl).worker_id(this_process());
@@ -312,12 +303,10 @@ impl Work {
             let (id, attempt) = (job.id.clone(), job.attempt);
             let mut is_abandoning = false;
             let failure = self.work_on(job, store, grace, &mut is_abandoning, &mut signals).await?;
-            match &failure {
-                _ if out.is_json() => {
-                    out.line(&json!({ "id": id, "attempt": attempt, "error": failure }).to_string())?
-                }
-                Some(failure) => note(&format!("try {attempt} of the job {}: {failure}", key::shown(&id))),
-                None => {}
+            if context.out.is_json() {
+                context.out.line(&json!({ "id": id, "attempt": attempt, "error": failure }).to_string())?;
+            } else if let Some(failure) = failure {
+                note(&format!("try {attempt} of the job {}: {failure}", key::shown(&id)));
             }
             if is_abandoning && is_patient && !signals.received {
                 signals.end(job::wait_for_store(kv, "job", ttl).map(Ok)).await?;

@@ -12,7 +12,6 @@ use kvdb::recipes::{Dump, Restore as Recipe, RestorePlan};
 
 use self::report::{Destination, LeftAlone};
 use self::undo::{SafetyCopies, SafetyCopy};
-use super::Run;
 use crate::dry_run::DryRun;
 use crate::failure::Failure;
 use crate::files::LeasedFlags;
@@ -86,23 +85,20 @@ pub(crate) struct Restore {
     dry_run: bool,
 }
 
-impl Run for Restore {
-    /// The file is created only once the restore is confirmed.
-    fn missing_file(&self) -> MissingFile {
-        MissingFile::Empty
-    }
-
-    async fn run(self, mut context: Context) -> Result<(), Failure> {
+impl Restore {
+    pub(super) async fn run(self, context: &mut Context) -> Result<(), Failure> {
+        // The file is created only once the restore is confirmed.
+        context.missing_file = MissingFile::Empty;
         context.require_store("a restore into a new file would not reach your keys")?;
         let dump = read_snapshot(&self.file, Limits { megabytes: self.max_size }, "restore")?;
-        let copies = SafetyCopies::new(&self, &context, &dump)?;
-        let damaged = if self.replace_store { find_damage(&context, &copies).await? } else { None };
+        let copies = SafetyCopies::new(&self, context, &dump)?;
+        let damaged = if self.replace_store { find_damage(context, &copies).await? } else { None };
         let mut is_confirmed = false;
         if damaged.is_some() || context.is_missing_file() {
             let empty = context.open_empty_like(context.uri()).await?;
             let restore = self.recipe(&empty, dump.clone(), &ProgressBar::hidden())?;
-            let destination = Destination::of(&context, &empty)?;
-            if !self.approve(&restore.preview().await?, &context, &destination, &copies, damaged.as_ref())? {
+            let destination = Destination::of(context, &empty)?;
+            if !self.approve(&restore.preview().await?, context, &destination, &copies, damaged.as_ref())? {
                 return Ok(());
             }
             is_confirmed = true;
@@ -116,41 +112,37 @@ impl Run for Restore {
             }
             context.missing_file = MissingFile::Create;
         }
-        let restore = async |kv: &Handle, out| {
-            let progress = ticking("keys");
-            let restore = self.recipe(kv, dump, &progress)?;
-            let destination = Destination::of(&context, kv)?;
-            let mut plan = restore.preview().await?;
-            if is_confirmed {
-                plan.check()?;
-            } else if !progress.suspend(|| self.approve(&plan, &context, &destination, &copies, None))? {
-                return Ok(());
-            }
-            // Signals are caught only from here on, so that Ctrl-C ends the question.
-            let mut signals = Signals::listen()?;
-            let left_alone = LeftAlone::of(&plan);
-            let superseded = copies.superseded_by(&plan);
-            let copy = copies.save(&mut plan)?;
-            if let Some(copy) = &copy {
-                // Say this now, because the restore may not get to its end.
-                progress.suspend(|| note(&copy.note()));
-            }
-            progress.set_position(0);
-            let restored = signals.interrupt(async { Ok(plan.run().await?) }).await;
-            let has_written = progress.position() > 0;
-            progress.finish_and_clear();
-            if let Err(failure) = &restored {
-                report_stop(failure, has_written, &copies, copy.as_ref())?;
-            }
-            let restored = restored?;
-            copies.finish(superseded)?;
-            destination.print_result(&restored, &left_alone, copy.as_ref().map(|copy| copy.undo.as_str()), out)
-        };
-        context.with_store(restore).await
+        let kv = context.kv().await?;
+        let progress = ticking("keys");
+        let restore = self.recipe(kv, dump, &progress)?;
+        let destination = Destination::of(context, kv)?;
+        let mut plan = restore.preview().await?;
+        if is_confirmed {
+            plan.check()?;
+        } else if !progress.suspend(|| self.approve(&plan, context, &destination, &copies, None))? {
+            return Ok(());
+        }
+        // Signals are caught only from here on, so that Ctrl-C ends the question.
+        let mut signals = Signals::listen()?;
+        let left_alone = LeftAlone::of(&plan);
+        let superseded = copies.superseded_by(&plan);
+        let copy = copies.save(&mut plan)?;
+        if let Some(copy) = &copy {
+            // Say this now, because the restore may not get to its end.
+            progress.suspend(|| note(&copy.note()));
+        }
+        progress.set_position(0);
+        let restored = signals.interrupt(async { Ok(plan.run().await?) }).await;
+        let has_written = progress.position() > 0;
+        progress.finish_and_clear();
+        if let Err(failure) = &restored {
+            report_stop(failure, has_written, &copies, copy.as_ref())?;
+        }
+        let restored = restored?;
+        copies.finish(superseded)?;
+        destination.print_result(&restored, &left_alone, copy.as_ref().map(|copy| copy.undo.as_str()), context.out)
     }
-}
 
-impl Restore {
     fn recipe(&self, kv: &Handle, dump: Dump, progress: &ProgressBar) -> Result<Recipe, Failure> {
         let progress = progress.clone();
         let mut recipe = Recipe::new(kv, dump).leased(self.leased.choice()).on_progress(move |keys| progress.inc(keys));

@@ -6,7 +6,6 @@ use kvdb::txn::Span;
 use kvdb::{CallOptions, Txn as Transaction};
 use serde_json::{Value, json};
 
-use super::Run;
 use crate::child::Fenced;
 use crate::failure::Failure;
 use crate::output::{self, Output, print_error};
@@ -56,12 +55,9 @@ pub(crate) struct Txn {
 /// The maximum input size: enough for the largest batch that a store accepts, with every byte escaped.
 const MOST_BYTES: usize = 128 << 20;
 
-impl Run for Txn {
-    fn missing_file(&self) -> MissingFile {
-        MissingFile::Create
-    }
-
-    async fn run(self, context: Context) -> Result<(), Failure> {
+impl Txn {
+    pub(super) async fn run(self, context: &mut Context) -> Result<(), Failure> {
+        context.missing_file = MissingFile::Create;
         let fence = self.fenced.fence()?;
         // Read the input before opening the store, so that a file store is not locked while the user types.
         let mut txn = if std::io::stdin().is_terminal() { ask() } else { read() }?;
@@ -72,15 +68,12 @@ impl Run for Txn {
             return Err(Failure::Usage(message.to_owned()));
         }
         let (then, otherwise) = (txn.then.clone(), txn.otherwise.clone());
-        context
-            .with_store(async |kv, out| {
-                if !self.whole_store && then.iter().chain(&otherwise).any(deletes_everything) {
-                    require_domain(kv, "delete")?;
-                }
-                let reply = kv.txn_opts(txn, CallOptions::default()).await?;
-                print(&reply, if reply.succeeded { &then } else { &otherwise }, out)
-            })
-            .await
+        let kv = context.kv().await?;
+        if !self.whole_store && then.iter().chain(&otherwise).any(deletes_everything) {
+            require_domain(kv, "delete")?;
+        }
+        let reply = kv.txn_opts(txn, CallOptions::default()).await?;
+        print(&reply, if reply.succeeded { &then } else { &otherwise }, context.out)
     }
 }
 

@@ -7,7 +7,6 @@ use kvdb::prelude::*;
 use kvdb::{AdminReply, AdminRequest, PermissionType, UserGrant};
 use serde_json::json;
 
-use super::Run;
 use super::cluster::unexpected;
 use crate::failure::Failure;
 use crate::key;
@@ -84,22 +83,22 @@ of each one that still gives access to the directory. To take away all access, r
     },
 }
 
-impl Run for Users {
-    /// A file store has no users, so report that rather than a missing file.
-    fn missing_file(&self) -> MissingFile {
-        MissingFile::Empty
-    }
-
-    async fn run(self, context: Context) -> Result<(), Failure> {
-        let (request, json, text) = match self.action {
-            Action::List => return context.with_store(list).await,
+impl Users {
+    pub(super) async fn run(self, context: &mut Context) -> Result<(), Failure> {
+        // A file store has no users, so report that rather than a missing file.
+        context.missing_file = MissingFile::Empty;
+        let admin = async |request| Ok::<_, Failure>(context.kv().await?.admin(request).await?);
+        let out = context.out;
+        match self.action {
+            Action::List => list(context.kv().await?, out).await,
             Action::Add { name, password_file } => {
-                let (json, text) = (json!({ "user": name, "added": true }), format!("added {name}"));
-                (AdminRequest::AddUser { password: password::read_password(password_file)?, name }, json, text)
+                let password = password::read_password(password_file)?;
+                admin(AdminRequest::AddUser { name: name.clone(), password }).await?;
+                out.print(|| json!({ "user": name, "added": true }), || format!("added {name}"))
             }
             Action::Remove { name } => {
-                let (json, text) = (json!({ "user": name, "removed": true }), format!("removed {name}"));
-                (AdminRequest::RemoveUser { name }, json, text)
+                admin(AdminRequest::RemoveUser { name: name.clone() }).await?;
+                out.print(|| json!({ "user": name, "removed": true }), || format!("removed {name}"))
             }
             Action::Grant { name, directory, read, write } => {
                 let permission = match (read, write) {
@@ -110,18 +109,11 @@ impl Run for Users {
                 let (granted, can) = words(permission);
                 let json = json!({ "user": name, "directory": directory, "granted": granted });
                 let text = format!("{name} can {can} {}", below(&directory));
-                (AdminRequest::GrantUserAccess { name, permission, subtree: directory }, json, text)
-            }
-            Action::Revoke { name, directory } => {
-                return context.with_store(async |kv, out| revoke(kv, &name, &directory, out).await).await;
-            }
-        };
-        context
-            .with_store(async |kv, out| {
-                kv.admin(request).await?;
+                admin(AdminRequest::GrantUserAccess { name, permission, subtree: directory }).await?;
                 out.print(|| json, || text)
-            })
-            .await
+            }
+            Action::Revoke { name, directory } => revoke(context.kv().await?, &name, &directory, out).await,
+        }
     }
 }
 
