@@ -65,7 +65,9 @@ impl Diff {
         let stores = TwoStores::new(first.uri, second.uri)?;
         let foreign_in_first = ForeignData::at(context, &stores.first)?;
         let foreign_in_second = ForeignData::at(context, &stores.second)?;
-        let diff = async |left: &Handle, right: &Handle, out: Output| {
+        let [left, right] = context.two_stores(&stores).await?;
+        let out = context.out;
+        let diff = async {
             first.load(left).await?;
             second.load(right).await?;
             foreign_in_first.check_directory(left, &self.prefix).await?;
@@ -91,9 +93,7 @@ impl Diff {
             }
             if is_same { Ok(()) } else { Err(Failure::Exit(1)) }
         };
-        context
-            .with_two_stores(&stores, async |first, second, out| signals.interrupt(diff(first, second, out)).await)
-            .await
+        signals.interrupt(diff).await
     }
 }
 

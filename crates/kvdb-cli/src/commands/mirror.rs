@@ -109,23 +109,21 @@ impl Mirror {
             outage::outlast(outage::start_limit(context), connect).await?;
         }
         let foreign = ForeignData::at(context, &stores.first)?;
-        let mirror = async |from: &Handle, to: &Handle, out| {
-            if let Some(prefix) = &self.prefix {
-                key::require_directory(from, prefix)?;
-            }
-            foreign.check_directory(from, self.prefix()).await?;
-            if self.dry_run {
-                empty_directory::explain_key(context, from, self.prefix(), USE_GET).await;
-                return self.dry_run(from, to, out).await;
-            }
-            if self.delete && !self.whole_store && to.info().stored_name(self.prefix()).is_empty() {
-                require_domain(to, "delete")?;
-            }
-            outage::outlast_recovery(context, to);
-            let explain = async { empty_directory::explain(context, &[from], self.prefix(), USE_GET).await };
-            self.mirror(from, to, out, explain).await
-        };
-        context.with_two_stores(&stores, mirror).await
+        let [from, to] = context.two_stores(&stores).await?;
+        if let Some(prefix) = &self.prefix {
+            key::require_directory(from, prefix)?;
+        }
+        foreign.check_directory(from, self.prefix()).await?;
+        if self.dry_run {
+            empty_directory::explain_key(context, from, self.prefix(), USE_GET).await;
+            return self.dry_run(from, to, context.out).await;
+        }
+        if self.delete && !self.whole_store && to.info().stored_name(self.prefix()).is_empty() {
+            require_domain(to, "delete")?;
+        }
+        outage::outlast_recovery(context, to);
+        let explain = async { empty_directory::explain(context, &[from], self.prefix(), USE_GET).await };
+        self.mirror(from, to, context.out, explain).await
     }
 
     fn prefix(&self) -> &str {
