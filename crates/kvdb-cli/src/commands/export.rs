@@ -2,8 +2,8 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::PathBuf;
 
 use clap::Args;
+use kvdb::SnapshotOptions;
 use kvdb::prelude::*;
-use kvdb::{Revision, SnapshotOptions};
 use serde_json::json;
 
 use crate::empty_directory::{self, USE_GET};
@@ -19,7 +19,7 @@ use crate::store::{Context, file_of};
 use crate::terminal::ticking;
 
 /// Write all keys at one revision to a file or directory
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 #[command(after_help = "\
 Examples:
   kvdb export backup.json              one JSON document
@@ -43,27 +43,27 @@ Existing files are replaced only with --force; other files in the directory are 
 or none. Only their owner can read them (mode 0600).")]
 pub(crate) struct Export {
     /// A file, `-` for stdout, or a directory: one that exists, or a name with a slash at its end
-    path: PathBuf,
+    pub(super) path: PathBuf,
     /// Only the keys below this directory of the store; can be repeated
     #[arg(long, value_name = "PREFIX", value_parser = key::parse)]
-    prefix: Vec<String>,
+    pub(super) prefix: Vec<String>,
     /// The format of the file [default: by its extension, or kvdb]
     #[arg(long, ignore_case = true, conflicts_with = "dir")]
-    format: Option<Format>,
+    pub(super) format: Option<Format>,
     /// Write keys named 0, 1, 2 as a list in JSON, YAML and TOML
     #[arg(long)]
-    lists: bool,
+    pub(super) lists: bool,
     /// Treat PATH as a directory
     #[arg(long)]
-    dir: bool,
+    pub(super) dir: bool,
     #[command(flatten)]
-    leased: LeasedFlags,
+    pub(super) leased: LeasedFlags,
     /// Write the export even if it has no keys
     #[arg(long)]
-    allow_empty: bool,
+    pub(super) allow_empty: bool,
     /// Replace files that exist
     #[arg(long)]
-    force: bool,
+    pub(super) force: bool,
 }
 
 impl Export {
@@ -74,63 +74,43 @@ impl Export {
             return Err(Failure::Usage(format!("--format is for a file, but {} is a directory", shown(&self.path))));
         }
         // `backup.json` is the usual name of a dump.
-        let named = Format::of_name(&self.path).filter(|named| !tree && *named != Format::Json);
-        let writer = Writer { format: self.format.or(named).unwrap_or(Format::Kvdb), lists: self.lists };
-        let destination = match self.path.to_str() {
-            _ if tree => Destination::Directory(self.path),
-            Some("-") => Destination::Stdout(writer),
-            _ => Destination::File(self.path, writer),
-        };
-        let forces_stdout = self.force && matches!(destination, Destination::Stdout(_));
-        let Self { prefix: prefixes, leased, force, allow_empty, .. } = self;
-        Request { prefixes, at: None, destination, leased, force, allow_empty }.write(context).await?;
-        remark_if_ignored(self.lists && !writer.format.is_nested(), "--lists", "--format json, yaml and toml");
-        remark_if_ignored(forces_stdout, "--force", "a file or a directory");
+        let named = Format::of_name(&self.path).filter(|named| *named != Format::Json);
+        let format = (!tree).then(|| self.format.or(named).unwrap_or(Format::Kvdb));
+        self.write(format, None, context).await?;
+        remark_if_ignored(
+            self.lists && !format.is_some_and(Format::is_nested),
+            "--lists",
+            "--format json, yaml and toml",
+        );
+        remark_if_ignored(self.force && !tree && self.path.as_os_str() == "-", "--force", "a file or a directory");
         Ok(())
     }
-}
 
-#[derive(Debug)]
-pub(super) enum Destination {
-    Stdout(Writer),
-    File(PathBuf, Writer),
-    Directory(PathBuf),
-}
-
-impl Destination {
-    const fn format(&self) -> Option<Format> {
-        match self {
-            Self::Stdout(writer) | Self::File(_, writer) => Some(writer.format),
-            Self::Directory(_) => None,
-        }
-    }
-}
-
-/// What `export` or `snapshot` is to write.
-#[derive(Debug)]
-pub(super) struct Request {
-    pub(super) prefixes: Vec<String>,
-    pub(super) at: Option<Revision>,
-    pub(super) destination: Destination,
-    pub(super) leased: LeasedFlags,
-    pub(super) force: bool,
-    pub(super) allow_empty: bool,
-}
-
-impl Request {
-    /// Writes a snapshot. If a signal interrupts the export, no file is left behind.
-    pub(super) async fn write(self, context: &mut Context) -> Result<(), Failure> {
+    /// Writes a snapshot at the revision `at`: to a file or stdout if there is a `format`, and otherwise to a directory.
+    /// If a signal interrupts the export, no file is left behind.
+    pub(super) async fn write(
+        &self,
+        format: Option<Format>,
+        at: Option<Revision>,
+        context: &mut Context,
+    ) -> Result<(), Failure> {
         context.reads_once = true;
-        context.subject = Some(Subject::Directory(self.prefixes.first().cloned().unwrap_or_default()));
+        context.subject = Some(Subject::Directory(self.prefix.first().cloned().unwrap_or_default()));
         let kv = context.kv().await?;
-        Signals::listen()?.interrupt(self.write_from(kv, context)).await?;
+        Signals::listen()?.interrupt(self.write_from(kv, format, at, context)).await?;
         context.close(Ok(())).await
     }
 
-    async fn write_from(&self, kv: &Handle, context: &Context) -> Result<(), Failure> {
-        let prefixes: Vec<&str> = self.prefixes.iter().map(String::as_str).collect();
+    async fn write_from(
+        &self,
+        kv: &Handle,
+        format: Option<Format>,
+        at: Option<Revision>,
+        context: &Context,
+    ) -> Result<(), Failure> {
+        let prefixes: Vec<&str> = self.prefix.iter().map(String::as_str).collect();
         let mut options = SnapshotOptions::default();
-        options.at = self.at;
+        options.at = at;
         let progress = ticking("keys");
         let snapshot = kv.snapshot_opts(&prefixes, options).await?;
         progress.finish_and_clear();
@@ -142,18 +122,21 @@ impl Request {
         let mut source = formats::Export {
             snapshot: &snapshot,
             leased: Leased::new(self.leased),
-            records_expiry: matches!(self.destination.format(), Some(Format::Kvdb | Format::Ls)),
-            is_dump: self.destination.format().is_some_and(|format| !format.is_document()),
+            records_expiry: matches!(format, Some(Format::Kvdb | Format::Ls)),
+            is_dump: format.is_some_and(|format| !format.is_document()),
             progress: ticking("keys"),
         };
-        let written = match &self.destination {
-            Destination::Stdout(writer) => write_stdout(&mut source, *writer, context.out).await.map(|()| None)?,
-            Destination::File(path, writer) => Some((path, write_file(&mut source, path, *writer, staging).await?)),
-            Destination::Directory(path) => Some((path, write_tree(&mut source, path, staging).await?)),
+        let path = &self.path;
+        let written = match format.map(|format| Writer { format, lists: self.lists }) {
+            Some(writer) if path.as_os_str() == "-" => {
+                write_stdout(&mut source, writer, context.out).await.map(|()| None)?
+            }
+            Some(writer) => Some(write_file(&mut source, path, writer, staging).await?),
+            None => Some(write_tree(&mut source, path, staging).await?),
         };
         source.progress.finish_and_clear();
         source.leased.report();
-        let Some((path, (keys, bytes))) = written else { return Ok(()) };
+        let Some((keys, bytes)) = written else { return Ok(()) };
         let revision = snapshot.revision();
         context.out.print(
             || json!({ "keys": keys, "bytes": bytes, "revision": revision, "path": path.to_string_lossy() }),
@@ -166,7 +149,7 @@ impl Request {
         let foreign = ForeignData::new(context)?;
         let whole_domain = [String::new()];
         let mut has_keys = false;
-        for prefix in if self.prefixes.is_empty() { &whole_domain } else { self.prefixes.as_slice() } {
+        for prefix in if self.prefix.is_empty() { &whole_domain } else { self.prefix.as_slice() } {
             if !snapshot.list(prefix).limit(1).names().await?.is_empty() {
                 has_keys = has_keys || self.writes_any_key(snapshot, prefix).await?;
             } else {

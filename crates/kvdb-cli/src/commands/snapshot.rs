@@ -3,10 +3,9 @@ use std::path::PathBuf;
 use clap::Args;
 use kvdb::Revision;
 
-use super::export::{Destination, Request};
+use super::export::Export;
 use crate::failure::Failure;
-use crate::files::LeasedFlags;
-use crate::formats::Writer;
+use crate::formats::Format;
 use crate::key;
 use crate::store::Context;
 
@@ -41,10 +40,9 @@ pub(crate) struct Snapshot {
 
 impl Snapshot {
     pub(super) async fn run(self, context: &mut Context) -> Result<(), Failure> {
-        let file = self.file.filter(|file| file.as_os_str() != "-");
-        let destination = file.map_or(Destination::Stdout(Writer::DUMP), |file| Destination::File(file, Writer::DUMP));
-        let Self { prefix: prefixes, force, allow_empty, .. } = self;
-        let at = self.at.map(Revision::new);
-        Request { prefixes, at, destination, leased: LeasedFlags::default(), force, allow_empty }.write(context).await
+        let Self { file, prefix, at, allow_empty, force } = self;
+        let path = file.unwrap_or_else(|| "-".into());
+        let export = Export { path, prefix, allow_empty, force, ..Export::default() };
+        export.write(Some(Format::Kvdb), at.map(Revision::new), context).await
     }
 }

@@ -22,8 +22,6 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    pub(crate) const DUMP: Self = Self { format: Format::Kvdb, lists: false };
-
     /// Writes all pairs of a snapshot, and returns their number. A dump is written page by page. `failed` describes an
     /// error of the writer.
     ///
