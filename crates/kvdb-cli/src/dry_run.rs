@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use crate::failure::Failure;
 use crate::key;
-use crate::output::{Output, count_keys};
+use crate::output::{Output, count_keys, set_field};
 
 /// Prints each change that a command would make, and counts them.
 #[derive(Debug)]
@@ -63,8 +63,8 @@ impl DryRun {
 }
 
 fn extended(mut document: Value, fields: &[(&str, u64)]) -> Value {
-    if let Some(object) = document.as_object_mut() {
-        object.extend(fields.iter().map(|&(name, number)| (name.to_owned(), json!(number))));
+    for (name, number) in fields {
+        set_field(&mut document, name, json!(number));
     }
     document
 }

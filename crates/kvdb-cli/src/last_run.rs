@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::failure::Failure;
 use crate::key;
-use crate::output::{Output, note, print_error};
+use crate::output::Output;
 
 pub(crate) struct LastRun<'a> {
     pub(crate) kv: &'a Handle,
@@ -19,7 +19,8 @@ pub(crate) struct LastRun<'a> {
 }
 
 impl LastRun<'_> {
-    /// Returns whether to skip the command, and prints why. Warns about an unusable record only if `is_holder` is set.
+    /// Returns whether to skip the command, and prints why to stderr, because stdout belongs to the command. Warns about an
+    /// unusable record only if `is_holder` is set.
     pub(crate) async fn skips(&self, is_holder: bool) -> Result<bool, Failure> {
         let unread = |error| Failure::with_hint(&error, "the last run is unknown, so the command was not run");
         let Some(pair) = self.read().await.map_err(unread)? else { return Ok(false) };
@@ -36,13 +37,13 @@ impl LastRun<'_> {
             }
             Ok(_) => {
                 let json = json!({ "skipped": true, "key": key, "last_run": record });
-                self.report(&json, &format!("skipped: {found}, within {interval} of now"));
+                self.out.report(&json, &format!("skipped: {found}, within {interval} of now"));
                 return Ok(true);
             }
         };
         if is_holder {
             let text = format!("{fault}; the command runs, and replaces the record if it succeeds");
-            self.report(&json!({ "warning": text }), &format!("warning: {text}"));
+            self.out.report(&json!({ "warning": text }), &format!("warning: {text}"));
         }
         Ok(false)
     }
@@ -69,10 +70,5 @@ impl LastRun<'_> {
     /// Reads the record with a strict read, because a stale value could hide the previous holder's run.
     async fn read(&self) -> kvdb::Result<Option<KvPair>> {
         self.kv.get(&self.key).strict().await
-    }
-
-    /// Prints to stderr, because stdout belongs to the command.
-    fn report(&self, json: &Value, text: &str) {
-        if self.out.is_json() { print_error(&json.to_string()) } else { note(text) }
     }
 }

@@ -12,7 +12,7 @@ use indicatif::HumanCount;
 use kvdb::KvPair;
 use kvdb::key_text::visible;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use crate::failure::Failure;
 use crate::key;
@@ -52,6 +52,20 @@ impl Output {
     pub(crate) fn print(self, json: impl FnOnce() -> Value, text: impl FnOnce() -> String) -> Result<(), Failure> {
         let line = if self.json { json().to_string() } else { text() };
         self.line(&line)
+    }
+
+    /// Prints a list: one document per line with `--json`, else the table.
+    pub(crate) fn list(
+        self,
+        mut json: impl Iterator<Item = Value>,
+        table: impl FnOnce() -> String,
+    ) -> Result<(), Failure> {
+        if self.json { json.try_for_each(|document| self.line(&document.to_string())) } else { self.line(&table()) }
+    }
+
+    /// Prints to stderr: the JSON document with `--json`, else the text as a note.
+    pub(crate) fn report(self, json: &Value, text: &str) {
+        if self.json { print_error(&json.to_string()) } else { note(text) }
     }
 
     /// A text in color, if stdout is a terminal that should have colors.
@@ -171,33 +185,40 @@ pub(crate) fn milliseconds(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
+/// Sets a field of a JSON object.
+pub(crate) fn set_field(object: &mut Value, name: &str, value: Value) {
+    if let Value::Object(fields) = object {
+        fields.insert(name.to_owned(), value);
+    }
+}
+
 /// A pair as JSON: the value is in `value` if it is UTF-8, else in `value_base64`.
 pub(crate) fn pair_json(pair: &KvPair) -> Value {
-    let mut object = Map::new();
-    let mut set = |name: &str, value: Value| drop(object.insert(name.to_owned(), value));
-    set("key", json!(key::shown(&pair.key)));
+    let mut json = json!({
+        "key": key::shown(&pair.key),
+        "action": format!("{:?}", pair.action).to_lowercase(),
+        "created_revision": pair.created_index,
+        "modified_revision": pair.modified_index,
+        "store_revision": pair.kvdb_index,
+        "version": pair.version,
+    });
     match pair.text() {
-        Some(text) => set("value", json!(text)),
-        None => set("value_base64", json!(STANDARD.encode(&pair.value))),
+        Some(text) => set_field(&mut json, "value", json!(text)),
+        None => set_field(&mut json, "value_base64", json!(STANDARD.encode(&pair.value))),
     }
-    set("action", json!(format!("{:?}", pair.action).to_lowercase()));
-    set("created_revision", json!(pair.created_index));
-    set("modified_revision", json!(pair.modified_index));
-    set("store_revision", json!(pair.kvdb_index));
-    set("version", json!(pair.version));
     if let Some(ttl) = pair.ttl {
-        set("ttl_ms", json!(milliseconds(ttl)));
+        set_field(&mut json, "ttl_ms", json!(milliseconds(ttl)));
     }
     if let Some(time) = pair.expires_at {
-        set("expires_at", json!(humantime::format_rfc3339_millis(time).to_string()));
+        set_field(&mut json, "expires_at", json!(humantime::format_rfc3339_millis(time).to_string()));
     }
     if let Some(lease) = &pair.lease {
-        set("lease", json!(lease.to_string()));
+        set_field(&mut json, "lease", json!(lease.to_string()));
     }
     if let Some(flags) = pair.flags {
-        set("flags", json!(flags));
+        set_field(&mut json, "flags", json!(flags));
     }
-    Value::Object(object)
+    json
 }
 
 /// A value alone as JSON: a string, or an object with `base64` if it is not UTF-8.
@@ -211,11 +232,9 @@ pub(crate) fn value_json(value: &[u8]) -> Value {
 /// A value within a line: control characters are escaped, and binary values are only described.
 pub(crate) fn inline(value: &[u8]) -> Cow<'_, str> {
     match std::str::from_utf8(value) {
-        Ok(text) if text.chars().any(char::is_control) => text
-            .chars()
-            .flat_map(|c| if c.is_control() { c.escape_default().collect() } else { vec![c] })
-            .collect::<String>()
-            .into(),
+        Ok(text) if text.chars().any(char::is_control) => {
+            text.chars().flat_map(|c| if c.is_control() { c.escape_default().collect() } else { vec![c] }).collect()
+        }
         Ok(text) => text.into(),
         Err(_) => format!("({} bytes, not text)", value.len()).into(),
     }

@@ -28,10 +28,7 @@ pub(crate) struct Backends {
 impl Backends {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let backends = kvdb::backends();
-        if context.out.is_json() {
-            return backends.iter().try_for_each(|backend| context.out.line(&backend_json(backend).to_string()));
-        }
-        context.out.line(&table(&backends, self.markdown))
+        context.out.list(backends.iter().copied().map(backend_json), || table(&backends, self.markdown))
     }
 }
 

@@ -189,9 +189,9 @@ impl Diff {
             Difference::Changed { left, right } => ("changed", Some(left), Some(right)),
         };
         let mut json = json!({ "change": change, "key": key::shown(difference.key()) });
-        if let Some(object) = json.as_object_mut().filter(|_| !self.keys) {
-            for (name, pair) in [("a", first), ("b", second)] {
-                object.extend(pair.map(|pair| (name.to_owned(), output::value_json(&pair.value))));
+        for (name, pair) in [("a", first), ("b", second)] {
+            if let Some(pair) = pair.filter(|_| !self.keys) {
+                output::set_field(&mut json, name, output::value_json(&pair.value));
             }
         }
         json

@@ -17,7 +17,7 @@ use crate::files::{
 };
 use crate::formats::{self, Format};
 use crate::key;
-use crate::output::{Output, count_keys, note, print_error};
+use crate::output::{Output, count_keys, note};
 use crate::store::{Context, MissingFile};
 use crate::terminal::progress_bar;
 
@@ -233,11 +233,8 @@ impl Import {
         let mut report = |BadName { name, error }| {
             skipped += 1;
             let name = bounded(&name);
-            if out.is_json() {
-                print_error(&error_json("BadName", &error, Some(&name), Retry::Never).to_string());
-            } else {
-                note(&format!("{}: {error}", key::shown(&name)));
-            }
+            let json = error_json("BadName", &error, Some(&name), Retry::Never);
+            out.report(&json, &format!("{}: {error}", key::shown(&name)));
         };
         bad.into_iter().for_each(&mut report);
         let (mut good, mut extent, mut last_good) = (Vec::new(), Extent::default(), None::<Item>);

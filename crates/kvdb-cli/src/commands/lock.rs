@@ -12,7 +12,7 @@ use kvdb::{LockLayout, LockMode, Operation};
 use crate::failure::Failure;
 use crate::job::{self, Grace, Job, JobOptions};
 use crate::last_run::LastRun;
-use crate::output::{Output, note, print_error};
+use crate::output::{Output, note};
 use crate::signals::Signals;
 use crate::slashes::Subject;
 use crate::store::{self, Context, MissingFile};
@@ -195,8 +195,7 @@ impl Lock {
     fn with_conflict_code(&self, failure: Failure, out: Output) -> Failure {
         let (Some(code), Failure::Store(error)) = (self.conflict_exit_code, &failure) else { return failure };
         match error.kind() {
-            ErrorKind::LockTimeout { holder: Some(_) } if out.is_json() => print_error(&failure.json().to_string()),
-            ErrorKind::LockTimeout { holder: Some(_) } => note(&error.to_string()),
+            ErrorKind::LockTimeout { holder: Some(_) } => out.report(&failure.json(), &error.to_string()),
             _ => return failure,
         }
         Failure::Exit(code)

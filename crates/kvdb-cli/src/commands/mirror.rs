@@ -14,7 +14,7 @@ use crate::empty_directory::{self, USE_GET};
 use crate::failure::Failure;
 use crate::files::LeasedFlags;
 use crate::foreign_data::ForeignData;
-use crate::output::{Output, count_keys, note};
+use crate::output::{Output, count_keys, note, set_field};
 use crate::signals::Signals;
 use crate::store::{Context, MissingFile, is_file, require_domain};
 use crate::terminal::progress_bar;
@@ -265,10 +265,8 @@ const fn stage_name(stage: &MirrorStage) -> &'static str {
 fn stage_line(step: &MirrorProgress) -> String {
     let name = stage_name(&step.stage);
     match &step.stage {
-        MirrorStage::Waiting { holder } => match holder {
-            Some(holder) => format!("{name} for another mirror: {holder}"),
-            None => format!("{name} for the lock of the target"),
-        },
+        MirrorStage::Waiting { holder: Some(holder) } => format!("{name} for another mirror: {holder}"),
+        MirrorStage::Waiting { holder: None } => format!("{name} for the lock of the target"),
         MirrorStage::Copying(reason) => format!("{name}: {}", reason.describe()),
         MirrorStage::Following => format!("{name} from revision {}: {}", step.revision, counts(step)),
         _ => name.to_owned(),
@@ -288,12 +286,10 @@ fn progress_json(name: &str, step: &MirrorProgress) -> Value {
         "bytes": step.bytes,
         "revision": step.revision,
     });
-    if let Some(object) = json.as_object_mut() {
-        match &step.stage {
-            MirrorStage::Copying(reason) => drop(object.insert("reason".to_owned(), json!(reason.describe()))),
-            MirrorStage::Waiting { holder } => drop(object.insert("holder".to_owned(), json!(holder))),
-            _ => {}
-        }
+    match &step.stage {
+        MirrorStage::Copying(reason) => set_field(&mut json, "reason", json!(reason.describe())),
+        MirrorStage::Waiting { holder } => set_field(&mut json, "holder", json!(holder)),
+        _ => {}
     }
     json
 }

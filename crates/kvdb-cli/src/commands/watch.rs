@@ -189,9 +189,7 @@ pub(super) async fn note_directory(kv: &Handle, name: &str, context: &Context) {
     if timeout(limit, is_directory).await == Ok(Some(true)) {
         let name = key::shown(name);
         let text = format!("`{name}` is a directory and no key; `kvdb watch --tree {name}` watches the keys below it");
-        if context.hint.set(text.clone()).is_ok() && !context.out.is_json() {
-            note(&text);
-        }
+        context.advise(&text);
     }
 }
 
@@ -224,9 +222,7 @@ pub(super) fn event_json(event: &Event) -> Value {
         Event::Resynced { revision, complete } => json!({ "revision": revision, "complete": complete }),
         _ => event.pair().map_or_else(|| json!({}), output::pair_json),
     };
-    if let Some(object) = json.as_object_mut() {
-        object.insert("event".to_owned(), json!(name(event)));
-    }
+    output::set_field(&mut json, "event", json!(name(event)));
     json
 }
 

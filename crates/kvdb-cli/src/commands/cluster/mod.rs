@@ -92,10 +92,7 @@ impl Cluster {
         match self.action {
             Action::Members => {
                 let members = list_members(kv, None).await?;
-                if out.is_json() {
-                    return members.values().try_for_each(|member| out.line(&member_json(member).to_string()));
-                }
-                out.line(&member_table(&members))
+                out.list(members.values().map(member_json), || member_table(&members))
             }
             Action::Add(Member { name, host: (host, port) }) => {
                 peer_urls(kv, AdminRequest::AddMember { host, port, name }, out).await

@@ -64,11 +64,8 @@ impl List {
         jobs.sort_by_cached_key(|job| (job.state == JobState::Dead, job.due.is_none(), job.due, job.id.clone()));
         let has_more = jobs.len() > limit;
         jobs.truncate(limit);
-        if out.is_json() {
-            jobs.iter().try_for_each(|job| out.line(&as_json(job).to_string()))?;
-        } else {
-            out.line(&job_table::fitted(jobs.iter().map(|job| as_row(job, output::brief(&job.value)))))?;
-        }
+        let rows = jobs.iter().map(|job| as_row(job, output::brief(&job.value)));
+        out.list(jobs.iter().map(as_json), || job_table::fitted(rows))?;
         if has_more {
             note(&format!("there are more jobs than these {limit}; raise --limit, or choose a --state"));
         }

@@ -12,7 +12,7 @@ use crate::key;
 use crate::output::{Output, count_keys, note};
 use crate::store::{Context, parse};
 
-/// How many keys or directories a message lists. `--json` and `--dry-run` print all keys.
+/// How many directories a message lists. `--json` and `--dry-run` print all keys.
 const LISTED: usize = 20;
 
 /// The store and the domain that a restore writes to.
@@ -120,9 +120,8 @@ fn count(changes: impl Iterator<Item = Change>, kind: Change) -> u64 {
 
 /// Lists keys that `have` something in common.
 fn note_keys(have: &str, keys: &[String]) {
-    if !keys.is_empty() {
+    if let Some(names) = key::examples(keys) {
         let verb = if keys.len() == 1 { "has" } else { "have" };
-        let names = key::first_of(keys, LISTED, |key| format!("`{}`", key::short(key)));
         note(&format!("{} {verb} {have}: {names}", count_keys(keys.len() as u64)));
     }
 }

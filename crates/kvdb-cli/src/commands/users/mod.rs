@@ -140,28 +140,24 @@ async fn revoke(kv: &Handle, name: &str, directory: &str, out: Output) -> Result
         Some([grant]) => format!("revoked from {name}: the grant to {} {keys}", words(grant.permission).1),
         _ => format!("revoked from {name}: the grant for {keys}, if there was one"),
     };
-    let removed = removed.map(|grants| grants.iter().map(grant_json).collect::<Vec<_>>());
+    let removed = removed.as_deref().map(grants_json);
     out.print(|| json!({ "user": name, "directory": directory, "revoked": true, "removed_grants": removed }), || text)
 }
 
-fn grant_json(grant: &UserGrant) -> serde_json::Value {
-    json!({ "directory": grant.subtree, "granted": words(grant.permission).0 })
+fn grants_json(grants: &[UserGrant]) -> serde_json::Value {
+    grants.iter().map(|grant| json!({ "directory": grant.subtree, "granted": words(grant.permission).0 })).collect()
 }
 
 async fn list(kv: &Handle, out: Output) -> Result<(), Failure> {
     let AdminReply::Users(users) = kv.admin(AdminRequest::ListUsers).await? else { return Err(unexpected()) };
-    if out.is_json() {
-        return users.iter().try_for_each(|(user, grants)| {
-            out.line(&json!({ "user": user, "grants": grants.iter().map(grant_json).collect::<Vec<_>>() }).to_string())
-        });
-    }
+    let json = users.iter().map(|(user, grants)| json!({ "user": user, "grants": grants_json(grants) }));
     let rows = users.iter().flat_map(|(user, grants)| {
         let row = |can: &str, keys: String| [inline(user.as_bytes()).into_owned(), can.to_owned(), keys];
         let rows = grants.iter().map(|grant| row(words(grant.permission).1, below(&grant.subtree)));
         let nothing = grants.is_empty().then(|| row("-", "-".to_owned()));
         rows.chain(nothing).collect::<Vec<_>>()
     });
-    out.line(&table(["USER", "CAN", "KEYS"], rows))
+    out.list(json, || table(["USER", "CAN", "KEYS"], rows))
 }
 
 /// Returns a permission's name in JSON and its wording in a sentence.
