@@ -10,26 +10,22 @@ use kvdb::{Error, ErrorKind};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use super::Bench;
 use super::workload::Workload;
-
-/// When to stop.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Limit {
-    Duration(Duration),
-    Operations(u64),
-}
 
 #[derive(Debug)]
 pub(super) struct Results {
     pub(super) elapsed: Duration,
     pub(super) interrupted: bool,
+    /// The first error of a client, which has ended the benchmark.
+    pub(super) error: Option<Error>,
     /// In nanoseconds.
-    times: Option<Histogram<u64>>,
+    times: Histogram<u64>,
 }
 
 impl Results {
     pub(super) fn ops(&self) -> u64 {
-        self.times.as_ref().map_or(0, Histogram::len)
+        self.times.len()
     }
 
     /// Operations per second.
@@ -40,7 +36,7 @@ impl Results {
 
     /// The latency of this quantile in nanoseconds.
     pub(super) fn percentile(&self, quantile: f64) -> u64 {
-        self.times.as_ref().map_or(0, |times| times.value_at_quantile(quantile))
+        self.times.value_at_quantile(quantile)
     }
 
     #[expect(clippy::cast_precision_loss, reason = "a time is read to a few digits")]
@@ -49,60 +45,53 @@ impl Results {
     }
 }
 
-/// Runs the clients until the limit is reached, `stop` resolves or one of them fails. Returns the results so far, and the
-/// error.
+/// Runs the clients until `--ops` or `--duration` is reached, `stop` resolves or a client fails. Returns the
+/// results so far.
 pub(super) async fn measure(
+    bench: &Bench,
     workload: &Workload,
-    clients: u32,
-    limit: Limit,
-    stop: impl Future<Output = ()>,
+    stop: impl Future,
     bar: &ProgressBar,
-) -> (Results, Option<Error>) {
-    let left = Arc::new(AtomicU64::new(match limit {
-        Limit::Duration(_) => u64::MAX,
-        Limit::Operations(ops) => ops,
-    }));
+) -> kvdb::Result<Results> {
+    // Three significant digits; the range grows as needed.
+    let times = Histogram::new(3).map_err(|error| Error::new(ErrorKind::Internal, error.to_string()))?;
+    let mut results = Results { elapsed: Duration::ZERO, interrupted: false, error: None, times };
+    let left = Arc::new(AtomicU64::new(bench.ops.unwrap_or(u64::MAX)));
     let (stopping, stopped) = watch::channel(false);
     let begin = Instant::now();
     let mut tasks = JoinSet::new();
-    for number in 0..clients {
+    for number in 0..bench.clients {
         let (workload, left, stopped, bar) = (workload.clone(), Arc::clone(&left), stopped.clone(), bar.clone());
-        tasks.spawn(async move { client(&workload, number, &left, stopped, &bar).await });
+        let mut times = results.times.clone();
+        tasks.spawn(async move { (client(&workload, number, &left, stopped, &bar, &mut times).await, times) });
     }
-    let limit = async {
-        match limit {
-            Limit::Duration(time) => tokio::time::sleep(time).await,
-            Limit::Operations(_) => std::future::pending().await,
-        }
-    };
-    tokio::pin!(limit, stop);
-    let mut results = Results { elapsed: Duration::ZERO, interrupted: false, times: None };
-    let mut failure = None;
+    let time_limit = tokio::time::sleep(bench.duration);
+    tokio::pin!(time_limit, stop);
     loop {
         tokio::select! {
-            () = &mut limit, if !*stopping.borrow() => drop(stopping.send_replace(true)),
-            () = &mut stop, if !*stopping.borrow() => {
+            () = &mut time_limit, if bench.ops.is_none() && !*stopping.borrow() => drop(stopping.send_replace(true)),
+            _ = &mut stop, if !*stopping.borrow() => {
                 results.interrupted = true;
                 stopping.send_replace(true);
             }
             ended = tasks.join_next() => {
                 let Some(ended) = ended else { break };
-                let (times, error) = ended.unwrap_or_else(|source| {
-                    (None, Some(Error::new(ErrorKind::Internal, "a client of the benchmark panicked").with_source(source)))
-                });
-                if let Some(error) = error {
+                let outcome = match ended {
+                    Ok((outcome, times)) => {
+                        let _ = results.times.add(times);
+                        outcome
+                    }
+                    Err(panic) => Err(Error::new(ErrorKind::Internal, "a client of the benchmark panicked").with_source(panic)),
+                };
+                if let Err(error) = outcome {
                     stopping.send_replace(true);
-                    failure.get_or_insert(error);
-                }
-                match (&mut results.times, times) {
-                    (Some(all), Some(times)) => drop(all.add(times)),
-                    (none, times) => *none = none.take().or(times),
+                    results.error.get_or_insert(error);
                 }
             }
         }
     }
     results.elapsed = begin.elapsed();
-    (results, failure)
+    Ok(results)
 }
 
 /// Runs operations sequentially. An operation that is still running when the benchmark stops is cancelled, not counted.
@@ -112,23 +101,16 @@ async fn client(
     left: &AtomicU64,
     mut stopped: watch::Receiver<bool>,
     bar: &ProgressBar,
-) -> (Option<Histogram<u64>>, Option<Error>) {
-    // Three significant digits; the range grows as needed.
-    let Ok(mut times) = Histogram::<u64>::new(3) else { return (None, None) };
-    let mut client = match workload.client(number).await {
-        Ok(client) => client,
-        Err(error) => return (None, Some(error)),
-    };
+    times: &mut Histogram<u64>,
+) -> kvdb::Result<()> {
+    let mut client = workload.client(number).await?;
     let visible = !bar.is_hidden();
     while !*stopped.borrow() && take(left) {
         let begin = Instant::now();
-        let done = tokio::select! {
+        tokio::select! {
             biased;
-            done = client.run_once() => done,
+            done = client.run_once() => done?,
             _ = stopped.changed() => break,
-        };
-        if let Err(error) = done {
-            return (Some(times), Some(error));
         }
         // This fails only for a time that is longer than any benchmark.
         let _ = times.record(u64::try_from(begin.elapsed().as_nanos()).unwrap_or(u64::MAX));
@@ -138,7 +120,7 @@ async fn client(
         // Yield, because operations that never wait would otherwise starve the other clients.
         tokio::task::coop::consume_budget().await;
     }
-    (Some(times), None)
+    Ok(())
 }
 
 /// Takes one of the remaining operations. Returns whether there was one.

@@ -14,7 +14,7 @@ use crate::terminal::progress_bar;
 mod measure;
 mod workload;
 
-use measure::{Limit, Results, measure};
+use measure::{Results, measure};
 use workload::Workload;
 
 /// Measure the speed of the store
@@ -84,18 +84,14 @@ impl Bench {
             prepared = workload.prepare() => prepared?,
             _ = signals.next() => return Ok(()),
         }
-        let limit = self.ops.map_or(Limit::Duration(self.duration), Limit::Operations);
         let bar = progress_bar(self.ops, "operations");
-        let stop = async {
-            signals.next().await;
-        };
-        let (results, error) = measure(workload, self.clients, limit, stop, &bar).await;
+        let results = measure(self, workload, signals.next(), &bar).await?;
         bar.finish_and_clear();
         if results.interrupted && !out.is_json() {
             note("interrupted; these are the results so far");
         }
         out.print(|| self.json(&results), || self.text(&results))?;
-        error.map_or(Ok(()), |error| Err(error.into()))
+        results.error.map_or(Ok(()), |error| Err(error.into()))
     }
 
     fn json(&self, results: &Results) -> Value {
