@@ -1,6 +1,5 @@
 //! How keys are written on the command line: every key that is printed can be copied as an argument.
 
-use std::borrow::Cow;
 use std::convert::Infallible;
 
 use kvdb::{Handle, Kvdb as _, key_text};
@@ -8,9 +7,7 @@ use kvdb::{Handle, Kvdb as _, key_text};
 use crate::failure::Failure;
 
 /// A key as every command prints it, in JSON too.
-pub(crate) fn shown(key: &str) -> Cow<'_, str> {
-    key_text::escape(key)
-}
+pub(crate) use kvdb::key_text::escape as shown;
 
 /// A key in a message, cut if it is long.
 pub(crate) fn short(key: &str) -> String {

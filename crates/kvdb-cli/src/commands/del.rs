@@ -75,7 +75,7 @@ impl Del {
             return self.dry_run(context, kv, key).await;
         }
         if self.all && !self.whole_store {
-            require_domain(kv, "delete")?;
+            require_domain(kv)?;
         }
         if self.tree || self.all {
             if !self.yes {

@@ -3,7 +3,6 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use kvdb::prelude::*;
-use kvdb::{CallOptions, ListOptions};
 use serde_json::json;
 
 use crate::failure::Failure;
@@ -92,7 +91,7 @@ async fn grant(ttl: Duration, context: &mut Context) -> Result<(), Failure> {
 
 async fn list(kv: &Handle, out: Output) -> Result<(), Failure> {
     let mut leases: BTreeMap<String, u64> = BTreeMap::new();
-    let mut pages = kv.list_opts(Target::Tree(""), ListOptions::default()).await?;
+    let mut pages = kv.list("").pages().await?;
     while let Some(page) = pages.next().await {
         for lease in page?.pairs.iter().filter_map(|pair| pair.lease.as_ref()) {
             *leases.entry(lease.to_string()).or_default() += 1;

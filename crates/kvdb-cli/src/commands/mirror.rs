@@ -119,7 +119,7 @@ impl Mirror {
             return self.dry_run(from, to, context.out).await;
         }
         if self.delete && !self.whole_store && to.info().stored_name(self.prefix()).is_empty() {
-            require_domain(to, "delete")?;
+            require_domain(to)?;
         }
         outage::outlast_recovery(context, to);
         let explain = async { empty_directory::explain(context, &[from], self.prefix(), USE_GET).await };

@@ -3,14 +3,12 @@ use std::io::{self, BufWriter, Write};
 
 use clap::Args;
 use clap::builder::RangedU64ValueParser;
-use kvdb::ListOptions;
 use kvdb::prelude::*;
 use serde_json::json;
 
 use crate::empty_directory::{self, USE_GET};
 use crate::failure::Failure;
-use crate::files::Expiry;
-use crate::files::{Item, Spool};
+use crate::files::{Expiry, Item, Spool};
 use crate::key;
 use crate::output::{self, Output, cannot_write};
 use crate::slashes::Subject;
@@ -48,7 +46,7 @@ impl Tree {
         let kv = context.kv().await?;
         let prefix = key::directory(&kv.info().stored_name(&self.directory));
         let mut drawing = Drawing::new(prefix, self.depth.unwrap_or(LEVELS), context.out);
-        let mut pages = kv.list_opts(Target::Tree(&self.directory), ListOptions::default()).await?;
+        let mut pages = kv.list(&self.directory).pages().await?;
         let mut is_empty = true;
         while let Some(page) = pages.next().await.transpose()? {
             is_empty &= page.pairs.is_empty();

@@ -21,32 +21,29 @@ impl Version {
         let (command, commit) = (env!("CARGO_PKG_VERSION"), option_env!("KVDB_COMMIT"));
         let backends = kvdb::backends();
         // Query the store only if the user named one, because the default file may not exist.
-        let store = match &context.store {
+        let queried: Result<_, Failure> = match &context.store {
             Some(uri) => async { Ok(Some(kvdb::version_at(uri, context.options(uri)?).await?)) }.await,
             None => Ok(None),
         };
-        let (store, error) = match store {
-            Ok(store) => (store, None),
-            Err(error) => (None, Some(error)),
-        };
+        let store = queried.as_ref().ok().and_then(Option::as_ref);
         context.out.print(
             || {
                 json!({
                     "kvdb": command,
                     "commit": commit,
                     "backends": backends.iter().map(|backend| backend.package).collect::<Vec<_>>(),
-                    "store": store.as_ref().map(|store| json!({ "api": store.api, "server": store.server })),
+                    "store": store.map(|store| json!({ "api": store.api, "server": store.server })),
                 })
             },
             || {
                 let commit = commit.map(|commit| format!(" ({commit})")).unwrap_or_default();
                 let mut lines = vec![format!("kvdb {command}{commit}")];
                 lines.extend(backends.iter().map(|backend| format!("backend {}: {}", backend.name, backend.package)));
-                lines.extend(store.as_ref().map(|store| store_line(store, &backends)));
+                lines.extend(store.map(|store| store_line(store, &backends)));
                 lines.join("\n")
             },
         )?;
-        error.map_or(Ok(()), Err)
+        queried.map(drop)
     }
 }
 

@@ -9,7 +9,6 @@ mod report;
 mod ttl;
 mod watch;
 
-use std::future::Future;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use kvdb::prelude::*;
@@ -35,14 +34,15 @@ pub async fn run(
     let base = format!("kvdb-demo/{}-{}", std::process::id(), now.as_nanos());
     let kv = open().await?;
     let mut report = Report::default();
-    report.add(check("put and get", put_get::check(&kv, &base)).await, out)?;
-    report.add(check("compare and set", race::check(&kv, &base)).await, out)?;
-    report.add(check("watch", watch::check(&kv, &base)).await, out)?;
-    report.add(check("lock", lock::check(&kv, &base)).await, out)?;
-    report.add(check("fence", fence::check(&kv, &base)).await, out)?;
-    report.add(check("time to live", ttl::check(&kv, &base)).await, out)?;
+    let mut add = |line: Line| out(&line).map(|()| report.lines.push(line));
+    add(check("put and get", put_get::check(&kv, &base)).await)?;
+    add(check("compare and set", race::check(&kv, &base)).await)?;
+    add(check("watch", watch::check(&kv, &base)).await)?;
+    add(check("lock", lock::check(&kv, &base)).await)?;
+    add(check("fence", fence::check(&kv, &base)).await)?;
+    add(check("time to live", ttl::check(&kv, &base)).await)?;
     let (line, kv) = reopen::check(kv, &base, &open).await?;
-    report.add(line, out)?;
+    add(line)?;
     kv.delete_tree(&base).await?;
     kv.close().await?;
     Ok(report)

@@ -31,12 +31,10 @@ pub(super) async fn check(kv: &Handle, base: &str) -> Checked {
             Err(error) => return Err(error.into()),
         }
     }
-    ensure!(
-        winners.len() == 1,
-        "{} of {TASKS} tasks succeeded with a compare-and-set that only one can win",
-        winners.len()
-    );
-    let Some((number, pair)) = winners.pop() else { return Err("no task succeeded".into()) };
+    let [(number, pair)] = winners.as_slice() else {
+        let count = winners.len();
+        return Err(format!("{count} of {TASKS} tasks succeeded with a compare-and-set that only one can win").into());
+    };
     let read = kv.get(&key).await?;
     ensure!(
         read.is_some_and(|read| read.value == pair.value && read.modified_index == pair.modified_index),

@@ -91,16 +91,6 @@ pub struct Report {
 }
 
 impl Report {
-    pub(super) fn add(
-        &mut self,
-        line: Line,
-        out: &mut impl FnMut(&Line) -> Result<(), Failure>,
-    ) -> Result<(), Failure> {
-        out(&line)?;
-        self.lines.push(line);
-        Ok(())
-    }
-
     /// How many lines have this verdict.
     #[must_use]
     pub fn count(&self, verdict: Verdict) -> usize {

@@ -42,18 +42,13 @@ pub(super) async fn check(kv: &Handle, base: &str) -> Checked {
     let latest = ttl + limits.ttl_slack + DELAY;
     let event = timeout(latest, async {
         loop {
-            match changes.next().await {
-                Some(Ok(Event::Delete(pair))) if pair.action == KvAction::Expire => return Ok("Expire"),
-                Some(Ok(Event::Delete(_))) => return Ok("Delete"),
-                Some(Ok(_)) => {}
-                Some(Err(error)) => return Err(error.into()),
-                None => return Err("the watch ended by itself".into()),
+            if let Event::Delete(pair) = changes.next().await.ok_or("the watch ended by itself")?? {
+                return Ok::<_, Broken>(if pair.action == KvAction::Expire { "Expire" } else { "Delete" });
             }
         }
     });
-    let event: Result<_, Broken> =
-        event.await.map_err(|_| format!("a key with a TTL of {ttl:?} still existed after {latest:?}"))?;
-    let (event, lived) = (event?, started.elapsed());
+    let event = event.await.map_err(|_| format!("a key with a TTL of {ttl:?} still existed after {latest:?}"))??;
+    let lived = started.elapsed();
     ensure!(lived >= ttl, "a key with a TTL of {ttl:?} expired after {lived:?}");
     ensure!(kv.get(key).await?.is_none(), "a key still exists after the event about its end");
     Ok(Proof::Held(format!("{how} of {ttl:?} expired after {} ms, with the event {event}", lived.as_millis())))

@@ -70,11 +70,10 @@ impl Item {
     pub(crate) fn value(&self) -> Result<Bytes, Failure> {
         match &self.source {
             Source::Value(value) => Ok(value.clone()),
-            Source::File(path) => match input::read_value_file(path, usize::try_from(self.bytes).unwrap_or(usize::MAX))
-            {
-                Ok(value) => Ok(value.into()),
-                Err(error) => Err(Failure::Io(format!("cannot read {}", shown(path)), error)),
-            },
+            Source::File(path) => {
+                let value = input::read_value_file(path, usize::try_from(self.bytes).unwrap_or(usize::MAX));
+                value.map(Bytes::from).map_err(|error| Failure::Io(format!("cannot read {}", shown(path)), error))
+            }
         }
     }
 }
@@ -99,38 +98,31 @@ pub(crate) async fn load<K: Kvdb + ?Sized>(
         let pair = item.pair(item.value()?);
         let room = pair.value.len() + 2 * pair.key.len();
         if batch.len() == BATCH_KEYS || (size + room > max_bytes && !batch.is_empty()) {
-            keys += write(kv, &mut batch, replace, progress).await?;
+            keys += write(kv, &batch, replace).await?;
+            progress.inc(batch.len() as u64);
+            batch.clear();
             size = 0;
         }
         size += room;
         bytes += pair.value.len() as u64;
         batch.push(pair);
     }
-    keys += write(kv, &mut batch, replace, progress).await?;
+    keys += write(kv, &batch, replace).await?;
+    progress.inc(batch.len() as u64);
     Ok((keys, bytes))
 }
 
-async fn write<K: Kvdb + ?Sized>(
-    kv: &K,
-    batch: &mut Vec<KvPair>,
-    replace: bool,
-    progress: &ProgressBar,
-) -> Result<u64, Failure> {
-    let written = if replace { kv.import(batch).await? } else { create(kv, batch).await? };
-    progress.inc(batch.len() as u64);
-    batch.clear();
-    Ok(written)
-}
-
-/// Writes keys that did not exist when they were compared. Another process may have created one since.
-async fn create<K: Kvdb + ?Sized>(kv: &K, batch: &[KvPair]) -> Result<u64, Failure> {
-    match create_copies(kv, batch).await {
-        Err(error) if error == ErrorKind::AlreadyExists => {}
-        created => return Ok(created?),
+async fn write<K: Kvdb + ?Sized>(kv: &K, batch: &[KvPair], replace: bool) -> Result<u64, Failure> {
+    let written = if replace { kv.import(batch).await } else { create_copies(kv, batch).await };
+    match written {
+        // The keys did not exist when they were compared, but another process has created one since.
+        Err(error) if error == ErrorKind::AlreadyExists && !replace => {
+            let message = "another process has written some of these keys since they were compared; keys that were \
+                           imported before stay. Run the same command again";
+            Err(Failure::Refused { kind: "KeysExist", message: message.to_owned() })
+        }
+        written => Ok(written?),
     }
-    let message = "another process has written some of these keys since they were compared; keys that were imported \
-                   before stay. Run the same command again";
-    Err(Failure::Refused { kind: "KeysExist", message: message.to_owned() })
 }
 
 /// Writes every file below a directory as a key, as `kvdb import --all` does. Returns the number of keys. Links that lead out of

@@ -6,7 +6,8 @@ use kvdb::key_text;
 use kvdb::prelude::*;
 
 use super::source::{KEY_BYTES, MAX_DEPTH};
-use super::{Content, Limits, Options};
+use super::{Limits, Options, Sink};
+use crate::files::{Expiry, Item};
 use crate::key;
 
 const EMPTY_TABLES: &str = "empty tables become no keys. If their presence means something, as Traefik's `tls: {}` does, \
@@ -20,7 +21,9 @@ const NUMBERS: &str =
 /// Collects the keys while a reader walks through a document.
 #[derive(Debug, Default)]
 pub(super) struct Keys {
-    content: Content,
+    pairs: Vec<(String, Bytes)>,
+    /// Notes about anything in the file that the pairs don't preserve.
+    notes: Vec<String>,
     /// The key for the reader's current position.
     path: String,
     depth: usize,
@@ -65,7 +68,7 @@ impl Keys {
     pub(super) fn value(&mut self, value: impl Into<Bytes>) -> Result<(), String> {
         let value = value.into();
         self.count(value.len())?;
-        self.content.pairs.push((self.path.clone(), value));
+        self.pairs.push((self.path.clone(), value));
         Ok(())
     }
 
@@ -86,7 +89,7 @@ impl Keys {
 
     /// Replaces the value of the key that was added at this zero-based index.
     pub(super) fn replace(&mut self, number: usize, value: String) {
-        if let Some(pair) = self.content.pairs.get_mut(number) {
+        if let Some(pair) = self.pairs.get_mut(number) {
             pair.1 = value.into();
         }
     }
@@ -123,7 +126,7 @@ impl Keys {
     }
 
     pub(super) fn note(&mut self, note: String) {
-        self.content.notes.push(note);
+        self.notes.push(note);
     }
 
     /// Formats an error message about the current key.
@@ -131,10 +134,13 @@ impl Keys {
         format!("`{}` {what}", key::short(&self.path))
     }
 
-    pub(super) fn finish(mut self) -> Content {
-        let notes = self.noted.iter().filter_map(|(note, keys)| Some(format!("{note}: {}", key::examples(keys)?)));
-        self.content.notes.extend(notes);
-        self.content
+    /// Passes each pair to `each`, and returns the notes.
+    pub(super) fn finish(self, each: Sink<'_>) -> Vec<String> {
+        for (key, value) in self.pairs {
+            each(Item::new(key, value, Expiry::Never));
+        }
+        let noted = self.noted.iter().filter_map(|(note, keys)| Some(format!("{note}: {}", key::examples(keys)?)));
+        self.notes.into_iter().chain(noted).collect()
     }
 }
 

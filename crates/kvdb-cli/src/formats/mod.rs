@@ -100,14 +100,6 @@ impl Format {
 /// Takes each pair of a file.
 pub(crate) type Sink<'a> = &'a mut dyn FnMut(Item);
 
-/// What a document holds.
-#[derive(Debug, Default)]
-struct Content {
-    pairs: Vec<(String, Bytes)>,
-    /// Notes about anything in the file that the pairs don't preserve.
-    notes: Vec<String>,
-}
-
 /// How to read a file: the options of `import`.
 #[derive(Debug, Default)]
 pub(crate) struct Options {
@@ -212,11 +204,7 @@ fn parse(format: Format, text: &str, options: &Options, each: Sink<'_>) -> Resul
         Format::Toml => toml::read(text, &mut keys, options.limits)?,
         Format::Env => env::read(text, &mut keys)?,
     }
-    let Content { pairs, notes } = keys.finish();
-    for (key, value) in pairs {
-        each(Item::new(key, value, Expiry::Never));
-    }
-    Ok(notes)
+    Ok(keys.finish(each))
 }
 
 /// Reads a dump in one of the formats that need not be in memory as a whole.

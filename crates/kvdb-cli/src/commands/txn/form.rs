@@ -45,22 +45,14 @@ pub(super) enum Part {
 /// A partially parsed transaction. The input is parsed line by line.
 #[derive(Debug, Default)]
 pub(super) struct Form {
-    part: Part,
+    /// The part to which the next line belongs.
+    pub(super) part: Part,
     number: usize,
-    txn: Txn,
+    /// The lines so far. Parts that were left out are empty.
+    pub(super) txn: Txn,
 }
 
 impl Form {
-    /// The part to which the next line belongs.
-    pub(super) const fn part(&self) -> Part {
-        self.part
-    }
-
-    /// Whether every part was ended by an empty line.
-    pub(super) fn is_complete(&self) -> bool {
-        self.part == Part::End
-    }
-
     /// What to type next, for a user at a terminal.
     pub(super) const fn prompt(&self) -> &'static str {
         match self.part {
@@ -98,11 +90,6 @@ impl Form {
         }
         Ok(())
     }
-
-    /// Returns the transaction. Parts that were left out are empty.
-    pub(super) fn finish(self) -> Txn {
-        self.txn
-    }
 }
 
 /// Reads `mod("k") > "0"`.
@@ -125,17 +112,17 @@ fn compare(text: &str) -> Result<Compare, String> {
     line.end()?;
     Ok(match target {
         "value" | "val" => Compare::Value(key, comparison, expected.into()),
-        "mod" | "m" => Compare::Modified(key, comparison, Revision::new(number(expected)?)),
-        "create" | "c" => Compare::Created(key, comparison, Revision::new(number(expected)?)),
+        "mod" | "m" => Compare::Modified(key, comparison, Revision::new(number(&expected)?)),
+        "create" | "c" => Compare::Created(key, comparison, Revision::new(number(&expected)?)),
         "lease" => {
             if !matches!(comparison, Comparison::Equal | Comparison::NotEqual) {
                 return Err("expected = or != behind lease(..): leases have no order".to_owned());
             }
-            let id = utf8(expected)?;
+            let id = utf8(&expected)?;
             let none = id.bytes().all(|digit| digit == b'0');
-            Compare::Lease(key, comparison, (!none).then(|| lease_id(&id)))
+            Compare::Lease(key, comparison, (!none).then(|| lease_id(id)))
         }
-        _ => Compare::Version(key, comparison, number(expected)?),
+        _ => Compare::Version(key, comparison, number(&expected)?),
     })
 }
 
@@ -150,16 +137,16 @@ fn comparison(line: &mut Line<'_>) -> Result<Comparison, String> {
 fn operation(text: &str) -> Result<TxnOp, String> {
     let words = Line::new(text).words()?;
     let (verb, rest) = words.split_first().ok_or_else(|| "expected put, get or del".to_owned())?;
-    let verb = (!verb.quoted).then(|| utf8(verb.bytes.clone())).transpose()?.unwrap_or_default();
-    match (verb.as_str(), rest) {
+    let verb = (!verb.quoted).then(|| utf8(&verb.bytes)).transpose()?.unwrap_or_default();
+    match (verb, rest) {
         ("put", rest) => put_op(rest),
         ("get" | "del" | "delete", [word]) if is_flag(word, RANGE_FLAGS) => {
             Err(format!("expected a key, found the flag {}; put it in quotes if it is the key", found(&key_of(word))))
         }
         ("get", [key]) => Ok(TxnOp::Get { key: key_of(key) }),
         ("del" | "delete", [key]) => Ok(TxnOp::Delete { key: key_of(key) }),
-        ("get", rest) => span(&verb, rest).map(TxnOp::List),
-        ("del" | "delete", rest) => span(&verb, rest).map(TxnOp::DeleteAll),
+        ("get", rest) => span(verb, rest).map(TxnOp::List),
+        ("del" | "delete", rest) => span(verb, rest).map(TxnOp::DeleteAll),
         _ => Err(format!("expected put KEY VALUE, get KEY, del KEY or an empty line, found {}", found(text))),
     }
 }
@@ -196,7 +183,7 @@ fn put_op(words: &[Word]) -> Result<TxnOp, String> {
             flags = false;
             continue;
         }
-        let (name, given) = text.split_once('=').map_or((text, None), |(name, given)| (name, Some(given.to_owned())));
+        let (name, given) = text.split_once('=').map_or((text, None), |(name, given)| (name, Some(given)));
         if PUT_FLAGS.contains(&name) {
             return Err(format!(
                 "{FORM}; kvdb does not support {name}. Put it in quotes if it is the key or the value"
@@ -208,11 +195,11 @@ fn put_op(words: &[Word]) -> Result<TxnOp, String> {
         }
         let argument = match given {
             Some(given) => given,
-            None => word(words.next().ok_or_else(|| format!("{FORM}; {name} has no argument"))?)?,
+            None => utf8(&words.next().ok_or_else(|| format!("{FORM}; {name} has no argument"))?.bytes)?,
         };
         match name {
-            "--ttl" => ttl = Some(arguments::duration(&argument)?),
-            _ => lease = Some(lease_id(&argument)),
+            "--ttl" => ttl = Some(arguments::duration(argument)?),
+            _ => lease = Some(lease_id(argument)),
         }
     }
     if ttl.is_some() && lease.is_some() {
@@ -235,17 +222,13 @@ fn key_of(word: &Word) -> String {
     if word.quoted { key.into_owned() } else { key_text::unescape(&key).into_owned() }
 }
 
-fn word(word: &Word) -> Result<String, String> {
-    utf8(word.bytes.clone())
+fn utf8(bytes: &[u8]) -> Result<&str, String> {
+    str::from_utf8(bytes).map_err(|_| "expected UTF-8".to_owned())
 }
 
-fn utf8(bytes: Vec<u8>) -> Result<String, String> {
-    String::from_utf8(bytes).map_err(|_| "expected UTF-8".to_owned())
-}
-
-fn number(bytes: Vec<u8>) -> Result<u64, String> {
+fn number(bytes: &[u8]) -> Result<u64, String> {
     let text = utf8(bytes)?;
-    text.parse().map_err(|_| format!("expected a whole number in the quotes, found {}", found(&text)))
+    text.parse().map_err(|_| format!("expected a whole number in the quotes, found {}", found(text)))
 }
 
 /// Quotes a short excerpt of unexpected input for an error message.
@@ -261,7 +244,7 @@ mod tests {
     fn read(text: &str) -> Result<Txn, String> {
         let mut form = Form::default();
         text.lines().try_for_each(|line| form.line(line.as_bytes()))?;
-        Ok(form.finish())
+        Ok(form.txn)
     }
 
     #[test]

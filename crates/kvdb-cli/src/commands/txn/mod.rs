@@ -15,7 +15,7 @@ use crate::{input, key};
 mod form;
 mod text;
 
-use form::Form;
+use form::{Form, Part};
 
 /// Run a transaction from stdin: if, then, else
 #[derive(Debug, Args)]
@@ -70,7 +70,7 @@ impl Txn {
         let (then, otherwise) = (txn.then.clone(), txn.otherwise.clone());
         let kv = context.kv().await?;
         if !self.whole_store && then.iter().chain(&otherwise).any(deletes_everything) {
-            require_domain(kv, "delete")?;
+            require_domain(kv)?;
         }
         let reply = kv.txn_opts(txn, CallOptions::default()).await?;
         print(&reply, if reply.succeeded { &then } else { &otherwise }, context.out)
@@ -82,13 +82,9 @@ fn deletes_from_empty_key(op: &TxnOp) -> bool {
 }
 
 fn deletes_everything(op: &TxnOp) -> bool {
-    match op {
-        // "All keys" has many spellings, such as from `\x00` or up to `\xff`.
-        TxnOp::DeleteAll(Span::Range(start, end)) => {
-            start.as_str() <= "0" && end.as_deref().is_none_or(|end| end >= "z")
-        }
-        _ => false,
-    }
+    // "All keys" has many spellings, such as from `\x00` or up to `\xff`.
+    let TxnOp::DeleteAll(Span::Range(start, end)) = op else { return false };
+    start.as_str() <= "0" && end.as_deref().is_none_or(|end| end >= "z")
 }
 
 fn cannot_read(error: std::io::Error) -> Failure {
@@ -109,7 +105,7 @@ fn read() -> Result<Transaction, Failure> {
         .map_err(|error| error.to_string())
         .and_then(|text| text.lines().try_for_each(|line| form.line(line.as_bytes())))
         .map_err(wrong_syntax)?;
-    Ok(form.finish())
+    Ok(form.txn)
 }
 
 /// Asks for each part at a terminal, and returns after the last one.
@@ -117,16 +113,16 @@ fn ask() -> Result<Transaction, Failure> {
     let mut form = Form::default();
     print_error(form.prompt());
     for line in std::io::stdin().lock().split(b'\n') {
-        let part = form.part();
+        let part = form.part;
         form.line(&line.map_err(cannot_read)?).map_err(wrong_syntax)?;
-        if form.is_complete() {
+        if form.part == Part::End {
             break;
         }
-        if part != form.part() {
+        if part != form.part {
             print_error(form.prompt());
         }
     }
-    Ok(form.finish())
+    Ok(form.txn)
 }
 
 fn print(reply: &TxnReply, operations: &[TxnOp], out: Output) -> Result<(), Failure> {
@@ -135,21 +131,16 @@ fn print(reply: &TxnReply, operations: &[TxnOp], out: Output) -> Result<(), Fail
         let json = json!({ "succeeded": reply.succeeded, "revision": reply.revision, "results": results });
         return out.line(&json.to_string());
     }
-    let mut text = if reply.succeeded { "SUCCESS" } else { "FAILURE" }.to_owned();
-    for result in &reply.results {
-        text.push_str("\n\n");
-        match result {
-            TxnResult::Put(_) => text.push_str("OK"),
-            TxnResult::Deleted(pair) => text.push_str(if pair.is_some() { "1" } else { "0" }),
-            TxnResult::DeletedAll(count) => text.push_str(&count.to_string()),
-            TxnResult::Get(Some(pair)) => text.push_str(&lines(pair)),
-            TxnResult::List(pairs) if !pairs.is_empty() => {
-                text.push_str(&pairs.iter().map(lines).collect::<Vec<_>>().join("\n"));
-            }
-            _ => text.push_str("(absent)"),
-        }
-    }
-    out.line(&text)
+    let branch = if reply.succeeded { "SUCCESS" } else { "FAILURE" };
+    let results = reply.results.iter().map(|result| match result {
+        TxnResult::Put(_) => "OK".to_owned(),
+        TxnResult::Deleted(pair) => u8::from(pair.is_some()).to_string(),
+        TxnResult::DeletedAll(count) => count.to_string(),
+        TxnResult::Get(Some(pair)) => lines(pair),
+        TxnResult::List(pairs) if !pairs.is_empty() => pairs.iter().map(lines).collect::<Vec<_>>().join("\n"),
+        _ => "(absent)".to_owned(),
+    });
+    out.line(&Vec::from_iter(std::iter::once(branch.to_owned()).chain(results)).join("\n\n"))
 }
 
 fn lines(pair: &KvPair) -> String {

@@ -32,10 +32,14 @@ impl<'a> Line<'a> {
 
     /// Consumes a run of ASCII letters.
     pub(super) fn name(&mut self) -> &'a str {
-        let end = self.rest.find(|c: char| !c.is_ascii_alphabetic()).unwrap_or(self.rest.len());
-        let (name, rest) = self.rest.split_at_checked(end).unwrap_or((self.rest, ""));
+        self.take_until(|c| !c.is_ascii_alphabetic())
+    }
+
+    /// Consumes the text before the first character that matches `ends`.
+    fn take_until(&mut self, ends: impl Fn(char) -> bool) -> &'a str {
+        let (text, rest) = self.rest.split_at(self.rest.find(ends).unwrap_or(self.rest.len()));
         self.rest = rest;
-        name
+        text
     }
 
     /// Consumes `sign` if it comes next, and returns whether it did.
@@ -83,12 +87,7 @@ impl<'a> Line<'a> {
                 }
                 Some('"') => (self.double()?, true),
                 Some(quote @ '\'') => (self.plain(quote)?, true),
-                Some(_) => {
-                    let end = self.rest.find(char::is_whitespace).unwrap_or(self.rest.len());
-                    let (word, rest) = self.rest.split_at_checked(end).unwrap_or((self.rest, ""));
-                    self.rest = rest;
-                    (word.as_bytes().to_vec(), false)
-                }
+                Some(_) => (self.take_until(char::is_whitespace).as_bytes().to_vec(), false),
             };
             if quoted && self.rest.chars().next().is_some_and(|c| !c.is_whitespace()) {
                 return Err(format!("expected whitespace after the quotes, found {}", self.found()));
