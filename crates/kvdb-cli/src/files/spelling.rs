@@ -1,6 +1,6 @@
 //! Detects when a file system treats two names as one, as macOS does with `Host` and `host` or both forms of `é`.
 //!
-//! Case folding and Unicode normalization vary, so this module probes the file system: a name is another spelling of an
+//! Case folding and Unicode normalization vary, so this module asks the file system: a name is another spelling of an
 //! entry if looking it up finds a file, but the directory listing doesn't contain the name.
 
 use std::collections::{HashMap, HashSet};

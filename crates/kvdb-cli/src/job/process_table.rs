@@ -23,7 +23,7 @@ pub(super) struct Process {
     pub(super) pid: i32,
     pub(super) parent: i32,
     pub(super) group: i32,
-    pub(super) state: State,
+    pub(super) state: ProcessState,
     /// Whether it has inherited the mark that was given to [`read`].
     pub(super) is_marked: bool,
     /// The size of its environment in bytes; 0 if that is unknown.
@@ -33,7 +33,7 @@ pub(super) struct Process {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum State {
+pub(super) enum ProcessState {
     /// It is in `exec`, and has no environment yet.
     Starting,
     #[default]
@@ -57,13 +57,13 @@ fn ids_in(directory: &str) -> Vec<i32> {
 /// Reads a process's status and checks whether it carries `mark`. Linux only.
 pub(super) fn read(pid: i32, mark: &str) -> Process {
     let process = read_thread(pid, &format!("/proc/{pid}"), mark);
-    if process.state != State::Exiting || process.threads <= 1 {
+    if process.state != ProcessState::Exiting || process.threads <= 1 {
         return process;
     }
     // After the main thread has exited, only the other threads show the environment.
     let tasks = format!("/proc/{pid}/task");
     let mut threads = ids_in(&tasks).into_iter().map(|id| read_thread(pid, &format!("{tasks}/{id}"), mark));
-    threads.find(|thread| matches!(thread.state, State::Starting | State::Running)).unwrap_or(process)
+    threads.find(|thread| matches!(thread.state, ProcessState::Starting | ProcessState::Running)).unwrap_or(process)
 }
 
 /// Reads a process from the directory of one of its threads.
@@ -71,10 +71,10 @@ fn read_thread(pid: i32, directory: &str, mark: &str) -> Process {
     let variables = std::fs::read(format!("{directory}/environ"));
     // Read `stat` after `environ`, because it shows whether an `exec` or an exit truncated the variables.
     let process = read_stat(directory).map(|stat| from_stat(pid, &stat, *SHOWS_CODE));
-    let mut process = process.unwrap_or(Process { pid, state: State::Ended, ..Process::default() });
+    let mut process = process.unwrap_or(Process { pid, state: ProcessState::Ended, ..Process::default() });
     let Ok(variables) = variables else { return process };
-    if process.state == State::Running && variables.len() < process.environment {
-        process.state = State::Starting;
+    if process.state == ProcessState::Running && variables.len() < process.environment {
+        process.state = ProcessState::Starting;
     }
     let value = |variable: &[u8]| Some(variable.strip_prefix(VARIABLE.as_bytes())?.strip_prefix(b"=")?.to_vec());
     let mut values = variables.split(|byte| *byte == 0).filter_map(value);
@@ -96,12 +96,12 @@ fn from_stat(pid: i32, stat: &Stat, shows_code: bool) -> Process {
     let environment = stat.env_end.unwrap_or(0).saturating_sub(stat.env_start.unwrap_or(0));
     let state = match stat.state {
         // The state is that of the main thread, which can exit while the others keep working.
-        'Z' | 'X' if threads > 1 => State::Exiting,
-        'Z' | 'X' => State::Ended,
-        _ if stat.vsize == 0 => State::Exiting,
+        'Z' | 'X' if threads > 1 => ProcessState::Exiting,
+        'Z' | 'X' => ProcessState::Ended,
+        _ if stat.vsize == 0 => ProcessState::Exiting,
         // A process in `exec` is running or waiting for the disk, and has no code yet.
-        'R' | 'D' if shows_code && stat.startcode == 0 => State::Starting,
-        _ => State::Running,
+        'R' | 'D' if shows_code && stat.startcode == 0 => ProcessState::Starting,
+        _ => ProcessState::Running,
     };
     Process {
         pid,
@@ -118,7 +118,7 @@ fn from_stat(pid: i32, stat: &Stat, shows_code: bool) -> Process {
 pub(super) fn wait_for_start(pid: i32) -> bool {
     (0..START_POLLS).any(|_| {
         std::thread::sleep(START_POLL);
-        stat(pid).is_none_or(|process| process.state != State::Starting)
+        stat(pid).is_none_or(|process| process.state != ProcessState::Starting)
     })
 }
 
@@ -147,7 +147,7 @@ fn process(pid: i32, state: &str, parent: &str, group: &str) -> Option<Process> 
         pid,
         parent: parent.parse().ok()?,
         group: group.parse().ok()?,
-        state: if has_ended { State::Ended } else { State::Running },
+        state: if has_ended { ProcessState::Ended } else { ProcessState::Running },
         ..Process::default()
     })
 }
@@ -164,8 +164,8 @@ mod tests {
     #[test]
     fn a_zombie_of_ps_has_ended_unless_it_has_other_threads() {
         let state = |shown| process(7, shown, "1", "7").unwrap().state;
-        assert_eq!(state("Z+"), State::Ended);
-        assert_eq!(state("Zsl"), State::Running);
+        assert_eq!(state("Z+"), ProcessState::Ended);
+        assert_eq!(state("Zsl"), ProcessState::Running);
     }
 
     #[test]
@@ -173,8 +173,8 @@ mod tests {
         let with_code = running(0x40_0000);
         let without_code = running(0);
         let state = |stat, shows_code| from_stat(7, stat, shows_code).state;
-        assert_eq!(state(&with_code, true), State::Running);
-        assert_eq!(state(&without_code, true), State::Starting);
-        assert_eq!(state(&without_code, false), State::Running, "as in gVisor");
+        assert_eq!(state(&with_code, true), ProcessState::Running);
+        assert_eq!(state(&without_code, true), ProcessState::Starting);
+        assert_eq!(state(&without_code, false), ProcessState::Running, "as in gVisor");
     }
 }

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, test_kill_process, waitpid};
 
-use super::process_table::{self, Process, State, VARIABLE};
+use super::process_table::{self, Process, ProcessState, VARIABLE};
 use crate::signals::has_proc;
 
 /// How long to remember process ids after a search. After that, they may have been reused by other programs.
@@ -58,7 +58,7 @@ impl Processes {
 
     /// Returns the processes of the last search that belong to another user, such as those that `sudo` starts.
     pub(super) fn unreachable(&self) -> Vec<Pid> {
-        // Always probe the command itself, because `/proc` may hide other users' processes.
+        // Always test the command itself, because `/proc` may hide other users' processes.
         let pids: BTreeSet<i32> = self.known.iter().copied().chain(self.command).collect();
         pids.into_iter().filter_map(Pid::from_raw).filter(|pid| test_kill_process(*pid) == Err(Errno::PERM)).collect()
     }
@@ -147,11 +147,11 @@ impl Processes {
             let new = process_table::ids().into_iter().filter(|pid| !others.contains(pid));
             let processes: Vec<Process> = new.map(|pid| process_table::read(pid, &self.mark)).collect();
             let found = self.select(&processes);
-            if !found.is_empty() || processes.iter().all(|process| process.state == State::Running) {
+            if !found.is_empty() || processes.iter().all(|process| process.state == ProcessState::Running) {
                 return found;
             }
             for process in processes {
-                let has_started = process.state == State::Starting && process_table::wait_for_start(process.pid);
+                let has_started = process.state == ProcessState::Starting && process_table::wait_for_start(process.pid);
                 if !has_started {
                     others.insert(process.pid);
                 }
@@ -165,7 +165,9 @@ impl Processes {
         let mut found = HashSet::new();
         loop {
             let before = found.len();
-            for process in all.iter().filter(|process| process.state != State::Ended && process.pid != self.group) {
+            for process in
+                all.iter().filter(|process| process.state != ProcessState::Ended && process.pid != self.group)
+            {
                 let is_related = process.group == self.group || found.contains(&process.parent);
                 if is_related || process.is_marked || self.known.contains(&process.pid) {
                     found.insert(process.pid);
@@ -195,7 +197,7 @@ pub(super) fn named(pids: &[Pid]) -> Option<String> {
 /// of every orphan.
 pub(super) fn reap_others(started: &[Option<Pid>]) {
     let all = process_table::ids().into_iter().filter_map(process_table::stat);
-    let ours = all.filter(|it| it.state == State::Ended && it.parent == getpid().as_raw_nonzero().get());
+    let ours = all.filter(|it| it.state == ProcessState::Ended && it.parent == getpid().as_raw_nonzero().get());
     for pid in ours.map(|process| Pid::from_raw(process.pid)).filter(|pid| pid.is_some() && !started.contains(pid)) {
         let _ = waitpid(pid, WaitOptions::NOHANG);
     }
