@@ -73,15 +73,12 @@ fn check_ops(ops: &[Op], limits: &Limits) -> Result<()> {
     let mut leases = HashSet::new();
     let mut ranges: Vec<&KeyRange> = Vec::new();
     for op in ops {
-        if let Op::Put { lease, .. } = op {
-            leases.extend(lease);
-        }
         match op {
-            Op::Put { key, .. } | Op::Delete { key, .. } => {
-                if !keys.insert(key) {
-                    return Err(Error::invalid("the batch writes the key twice").with_key(key.to_string()));
-                }
+            Op::Put { key, lease, .. } => {
+                leases.extend(lease);
+                written_once(&mut keys, key)?;
             }
+            Op::Delete { key, .. } => written_once(&mut keys, key)?,
             Op::DeleteRange { range } => ranges.push(range),
         }
     }
@@ -99,6 +96,14 @@ fn check_ops(ops: &[Op], limits: &Limits) -> Result<()> {
         }
     }
     Ok(())
+}
+
+fn written_once<'a>(keys: &mut HashSet<&'a Key>, key: &'a Key) -> Result<()> {
+    if keys.insert(key) {
+        Ok(())
+    } else {
+        Err(Error::invalid("the batch writes the key twice").with_key(key.to_string()))
+    }
 }
 
 fn key_size(key: &Key, limits: &Limits) -> Result<usize> {

@@ -69,7 +69,8 @@ impl KeptLease {
     /// This happens if the lease is revoked, the store is unreachable for too long, or the handle is closed. By then,
     /// the lease's keys have been deleted, or will be soon if the store was unreachable.
     pub async fn lost(&self) {
-        // The channel also closes if the store's runtime shuts down, which stops the keep-alives.
+        // No value matches, so this waits until the keep-alive task ends and closes the channel. The shutdown of the store's runtime
+        // also ends that task.
         let _ = self.expires.clone().wait_for(|_| false).await;
     }
 

@@ -127,8 +127,8 @@ pub trait Controller: Kvdb {
         node_peer_port: &str,
         node_name: &str,
     ) -> impl Future<Output = Result<BTreeMap<String, Vec<String>>>> + Send {
-        let request = |port| AdminRequest::AddMember { host: node_ip.to_owned(), port, name: node_name.to_owned() };
-        peer_urls(self, port(node_peer_port).map(request))
+        let with_port = |port| AdminRequest::AddMember { host: node_ip.to_owned(), port, name: node_name.to_owned() };
+        peer_urls(self, port(node_peer_port).map(with_port))
     }
 
     /// Adds a member that does not vote until it is promoted. Returns all members' peer URLs, keyed by name.
@@ -141,8 +141,8 @@ pub trait Controller: Kvdb {
         node_peer_port: &str,
         node_name: &str,
     ) -> impl Future<Output = Result<BTreeMap<String, Vec<String>>>> + Send {
-        let request = |port| AdminRequest::AddLearner { host: node_ip.to_owned(), port, name: node_name.to_owned() };
-        peer_urls(self, port(node_peer_port).map(request))
+        let with_port = |port| AdminRequest::AddLearner { host: node_ip.to_owned(), port, name: node_name.to_owned() };
+        peer_urls(self, port(node_peer_port).map(with_port))
     }
 
     /// Promotes a learner to a voting member once it has caught up. This succeeds even if it is already a voting
@@ -183,8 +183,9 @@ pub trait Controller: Kvdb {
         node_peer_port: &str,
         node_name: &str,
     ) -> impl Future<Output = Result<BTreeMap<String, Vec<String>>>> + Send {
-        let request = |port| AdminRequest::UpdateMember { host: node_ip.to_owned(), port, name: node_name.to_owned() };
-        peer_urls(self, port(node_peer_port).map(request))
+        let with_port =
+            |port| AdminRequest::UpdateMember { host: node_ip.to_owned(), port, name: node_name.to_owned() };
+        peer_urls(self, port(node_peer_port).map(with_port))
     }
 
     /// Returns the members and their health, keyed by id. With `compat=portworx`, an unreachable member has no client
