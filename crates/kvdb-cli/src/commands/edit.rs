@@ -39,6 +39,7 @@ impl Edit {
     pub(super) async fn run(self, context: &mut Context) -> Result<(), Failure> {
         context.subject = Some(Subject::Key(self.key.clone()));
         let pair = context.kv().await?.get(&self.key).await?;
+        // A file store must not stay open while the editor runs.
         context.close(Ok(())).await?;
         let old = pair.as_ref().map(|pair| pair.value.clone()).unwrap_or_default();
         if std::str::from_utf8(&old).is_err() {

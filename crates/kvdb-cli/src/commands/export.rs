@@ -86,18 +86,19 @@ impl Export {
         Ok(())
     }
 
-    /// Writes a snapshot at the revision `at`: to a file or stdout if there is a `format`, and otherwise to a directory.
+    /// Writes a snapshot at the revision `at`: to a file or stdout if there is a `file_format`, and otherwise to a directory.
     /// If a signal interrupts the export, no file is left behind.
     pub(super) async fn write(
         &self,
-        format: Option<Format>,
+        file_format: Option<Format>,
         at: Option<Revision>,
         context: &mut Context,
     ) -> Result<(), Failure> {
         context.reads_once = true;
         context.subject = Some(Subject::Directory(self.prefix.first().cloned().unwrap_or_default()));
         let kv = context.kv().await?;
-        Signals::listen()?.interrupt(self.write_from(kv, format, at, context)).await?;
+        Signals::listen()?.interrupt(self.write_from(kv, file_format, at, context)).await?;
+        // Close now, so that an error of the close comes before the caller's remarks.
         context.close(Ok(())).await
     }
 

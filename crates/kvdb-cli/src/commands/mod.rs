@@ -2,10 +2,10 @@
 //!
 //! To add `kvdb NAME`:
 //! 1. Write `commands/NAME.rs`: a struct with `#[derive(clap::Args)]`, whose doc comments are the help text, and a `run`
-//!    method. That method first sets the fields of the [`Context`] that decide how the store is opened. `get.rs` is a
-//!    short example.
+//!    method. That method first sets the fields of the [`Context`] that decide how the store is opened, and then calls
+//!    `context.kv()`. The store is closed for you. `get.rs` is a short example.
 //! 2. Add it here twice: as a module, and to its group in `commands!`. The parser, the help and the dispatch are made
-//!    from that list.
+//!    from that list. If the command needs no store, also list it in `Command::uses_store`.
 //! 3. Test it in `tests/cli/` (and add the file to its `main.rs`), and add a row to `docs/command_line.md`.
 
 use clap::Subcommand;

@@ -63,7 +63,10 @@ pub(super) async fn measure(
     for number in 0..bench.clients {
         let (workload, left, stopped, bar) = (workload.clone(), Arc::clone(&left), stopped.clone(), bar.clone());
         let mut times = results.times.clone();
-        tasks.spawn(async move { (client(&workload, number, &left, stopped, &bar, &mut times).await, times) });
+        tasks.spawn(async move {
+            let outcome = client(&workload, number, &left, stopped, &bar, &mut times).await;
+            (outcome, times)
+        });
     }
     let time_limit = tokio::time::sleep(bench.duration);
     tokio::pin!(time_limit, stop);
@@ -81,7 +84,9 @@ pub(super) async fn measure(
                         let _ = results.times.add(times);
                         outcome
                     }
-                    Err(panic) => Err(Error::new(ErrorKind::Internal, "a client of the benchmark panicked").with_source(panic)),
+                    Err(panic) => {
+                        Err(Error::new(ErrorKind::Internal, "a client of the benchmark panicked").with_source(panic))
+                    }
                 };
                 if let Err(error) = outcome {
                     stopping.send_replace(true);

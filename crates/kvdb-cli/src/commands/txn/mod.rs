@@ -140,7 +140,9 @@ fn print(reply: &TxnReply, operations: &[TxnOp], out: Output) -> Result<(), Fail
         TxnResult::List(pairs) if !pairs.is_empty() => pairs.iter().map(lines).collect::<Vec<_>>().join("\n"),
         _ => "(absent)".to_owned(),
     });
-    out.line(&Vec::from_iter(std::iter::once(branch.to_owned()).chain(results)).join("\n\n"))
+    let mut parts = vec![branch.to_owned()];
+    parts.extend(results);
+    out.line(&parts.join("\n\n"))
 }
 
 fn lines(pair: &KvPair) -> String {
