@@ -17,13 +17,15 @@ use crate::call::{Call, number, revision};
 use crate::config::{PostgresConfig, limits, read_config};
 use crate::connection::client::is_missing;
 use crate::connection::recovery;
+use crate::connection::schema::RECOVERY_LEVEL;
 use crate::connection::state::Client;
 use crate::error::unexpected;
 use crate::keys::commit::Writer;
+use crate::keys::prepare;
 use crate::keys::program::{self, Program};
 use crate::keys::{list, read};
-use crate::store::schema::RECOVERY_LEVEL;
-use crate::store::{poll, prepare, upkeep};
+use crate::upkeep;
+use crate::watch::poll;
 use crate::{lease, watch};
 
 const CAPABILITIES: Capabilities = Capabilities::LEASES

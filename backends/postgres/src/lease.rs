@@ -12,7 +12,7 @@ use crate::connection::signal::Notification;
 use crate::connection::state::Client;
 use crate::error::{no_lease, unexpected};
 use crate::keys::commit::Writer;
-use crate::store::prepare;
+use crate::keys::prepare;
 
 /// Grants a lease with a TTL of whole milliseconds.
 pub(crate) async fn grant(client: &Arc<Client>, ttl: Duration) -> Result<(LeaseId, Duration)> {

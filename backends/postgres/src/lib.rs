@@ -14,7 +14,7 @@ mod error;
 mod keys;
 mod lease;
 mod salvage;
-mod store;
+mod upkeep;
 mod watch;
 
 pub use backend::{FACTORY, PostgresBackend};

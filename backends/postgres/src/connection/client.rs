@@ -17,15 +17,15 @@ use crate::call::{Call, ReplyRow, number};
 use crate::config::address::Address;
 use crate::config::{Create, PostgresConfig};
 use crate::connection::connect::NEXT_HOST;
+use crate::connection::expiry::expire;
 use crate::connection::link::{Link, SILENT};
 use crate::connection::login::Login;
 use crate::connection::primary::{self, Primaries, check_primary};
 use crate::connection::session::{self, Sessions};
 use crate::connection::socket::{self, Route, within_dial};
 use crate::connection::state::{Client, Host, Store, Subscription};
+use crate::connection::store;
 use crate::error::{error, is_missing_database, unexpected, vanished};
-use crate::store;
-use crate::store::expiry::expire;
 
 /// Calls prefer other connections if a reply is missing for this long.
 const SLOW: Duration = Duration::from_millis(250);

@@ -1,4 +1,4 @@
-//! Wakes the watches of a handle, after a notification or a [poll](crate::store::poll).
+//! Wakes the watches of a handle, after a notification or a [poll](crate::watch::poll).
 //!
 //! If there is a watch, a writer notifies all clients after its commit. A notification that is lost delays a watch by
 //! up to 5 s.

@@ -15,9 +15,9 @@ use crate::connection::link::Link;
 use crate::connection::login::Login;
 use crate::connection::primary::Primaries;
 use crate::connection::recovery::Epochs;
+use crate::connection::schema::{Found, READ_ONLY_LEVEL};
 use crate::connection::session::Sessions;
 use crate::connection::signal::Signal;
-use crate::store::schema::{Found, READ_ONLY_LEVEL};
 
 /// The connections to the primary. They are opened on demand: sequential calls share one, and concurrent calls open more.
 pub(crate) struct Client {

@@ -2,5 +2,6 @@
 
 pub(crate) mod commit;
 pub(crate) mod list;
+pub(crate) mod prepare;
 pub(crate) mod program;
 pub(crate) mod read;

@@ -15,7 +15,7 @@ use crate::call::{Blob, Call, Horizon, number};
 use crate::connection::state::Client;
 use crate::error::unexpected;
 use crate::keys::list::list;
-use crate::store::upkeep::horizon;
+use crate::upkeep::horizon;
 
 /// Reads keys at one revision.
 pub(crate) async fn get(client: &Arc<Client>, keys: &[Key], read: &Read) -> Result<Vec<Fetched>> {

@@ -1,5 +1,7 @@
 //! Watches. Each watch is just a position in the log, so a stalled reader uses no resources.
 
+pub(crate) mod poll;
+
 use std::sync::Arc;
 
 use kvdb_core::backend::Gate;
@@ -12,7 +14,7 @@ use crate::connection::signal::Waker;
 use crate::connection::state::Client;
 use crate::error::unexpected;
 use crate::keys::read::readable;
-use crate::store::upkeep::horizon;
+use crate::upkeep::horizon;
 
 /// The maximum number of changes per read, and their approximate size limit.
 const ROWS: i64 = 1_000;

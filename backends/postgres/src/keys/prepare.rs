@@ -8,10 +8,11 @@ use std::sync::atomic::Ordering::Relaxed;
 use kvdb_core::Result;
 
 use crate::config::Create;
+use crate::connection::schema::{self, READ_ONLY_LEVEL};
 use crate::connection::state::{Client, Mode};
-use crate::store;
-use crate::store::schema::{self, READ_ONLY_LEVEL};
-use crate::store::{subscription, upkeep};
+use crate::connection::store;
+use crate::connection::subscription;
+use crate::upkeep;
 
 /// Fails with `ReadOnly` if the store is at [`READ_ONLY_LEVEL`], and the handle cannot migrate it.
 pub(crate) async fn ensure_writable(client: &Arc<Client>) -> Result<()> {

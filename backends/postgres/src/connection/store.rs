@@ -3,13 +3,6 @@
 //! A handle that has seen its store never creates one. If the store vanishes, a restore may be about to begin, and an empty store
 //! would make it fail and report the saved keys as absent. Calls fail as in an outage until the store is back.
 
-pub(crate) mod expiry;
-pub(crate) mod poll;
-pub(crate) mod prepare;
-pub(crate) mod schema;
-mod subscription;
-pub(crate) mod upkeep;
-
 use std::sync::atomic::Ordering::Relaxed;
 
 use kvdb_core::Result;
@@ -17,11 +10,12 @@ use kvdb_net::Call as Kind;
 
 use crate::call::Call;
 use crate::config::Create;
+use crate::connection::expiry::expire;
 use crate::connection::link::Link;
+use crate::connection::schema::{self, Found, READ_ONLY_LEVEL, RECOVERY_LEVEL};
 use crate::connection::state::{Client, Mode};
+use crate::connection::subscription;
 use crate::error::{NOTICE, error, vanished};
-use crate::store::expiry::expire;
-use crate::store::schema::{Found, READ_ONLY_LEVEL, RECOVERY_LEVEL};
 
 /// Checks the store on a new connection, and creates or migrates it if the options ask for that.
 pub(crate) async fn open(client: &Client, link: &Link) -> Result<()> {

@@ -13,13 +13,13 @@ use tokio::time::{Instant, sleep};
 
 use crate::call::{Call, Horizon};
 use crate::connection::client::is_missing;
+use crate::connection::expiry::expire;
 use crate::connection::link::Link;
 use crate::connection::state::Client;
+use crate::connection::store;
+use crate::connection::subscription;
 use crate::error::{error, unexpected};
-use crate::store;
-use crate::store::expiry::expire;
-use crate::store::poll::poll;
-use crate::store::subscription;
+use crate::watch::poll::poll;
 
 /// How often the client on duty looks for expired leases.
 const TICK: Duration = Duration::from_millis(250);

@@ -8,10 +8,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use kvdb_core::{Error, ErrorKind, Result};
 
 use crate::connection::link::{Link, column};
+use crate::connection::schema;
 use crate::connection::session::unless_hidden;
 use crate::connection::state::{Client, Mode};
 use crate::error::NOTICE;
-use crate::store::schema;
 
 const HOW_TO_MOVE: &str =
     "If you have moved to this server, drop the subscription as described under \"Logical replication\" in the manual";
