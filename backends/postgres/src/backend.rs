@@ -15,18 +15,14 @@ use parking_lot::Mutex;
 
 use crate::call::{Call, number, revision};
 use crate::config::{PostgresConfig, limits, read_config};
-use crate::connection::client::is_missing;
+use crate::connection::client::Client;
 use crate::connection::recovery;
 use crate::connection::schema::RECOVERY_LEVEL;
-use crate::connection::state::Client;
 use crate::error::unexpected;
 use crate::keys::commit::Writer;
-use crate::keys::prepare;
 use crate::keys::program::{self, Program};
-use crate::keys::{list, read};
-use crate::upkeep;
-use crate::watch::poll;
-use crate::{lease, watch};
+use crate::keys::{list, prepare, read};
+use crate::{lease, upkeep, watch};
 
 const CAPABILITIES: Capabilities = Capabilities::LEASES
     .union(Capabilities::SHARED_LEASES)
@@ -58,13 +54,8 @@ pub static FACTORY: BackendFactory = BackendFactory {
 
 kvdb_core::inventory::submit! { Registration(&FACTORY) }
 
-fn start_tasks(client: &Arc<Client>) {
-    upkeep::start(client);
-    poll::start(client);
-}
-
 async fn connect(endpoints: Vec<String>, options: Options) -> Result<Arc<dyn Backend>> {
-    let backend = PostgresBackend::start(Client::new(&endpoints, &read_config(&options)?, start_tasks)?);
+    let backend = PostgresBackend::start(Client::new(&endpoints, &read_config(&options)?, upkeep::start)?);
     backend.client.gate.observe(&options);
     Ok(Arc::new(backend))
 }
@@ -81,7 +72,7 @@ impl PostgresConfig {
 
 async fn version(endpoint: String, options: Options) -> Result<String> {
     let endpoints: Vec<String> = Some(endpoint).filter(|endpoint| !endpoint.is_empty()).into_iter().collect();
-    let client = Client::new(&endpoints, &read_config(&options)?, start_tasks)?;
+    let client = Client::new(&endpoints, &read_config(&options)?, upkeep::start)?;
     client.lookups.within_timeout(&options, client.version()).await
 }
 
@@ -117,7 +108,7 @@ impl PostgresBackend {
     /// # Errors
     /// `InvalidConfig` for options and endpoints that are wrong.
     pub async fn open(endpoints: &[String], config: &PostgresConfig) -> Result<Self> {
-        Client::new(endpoints, &config.read_password_file()?, start_tasks).map(Self::start)
+        Client::new(endpoints, &config.read_password_file()?, upkeep::start).map(Self::start)
     }
 
     fn start(client: Client) -> Self {
@@ -159,27 +150,32 @@ impl Backend for PostgresBackend {
     async fn commit(&self, batch: &Batch) -> Result<Outcome> {
         let writer = self.writer()?;
         check_batch(batch, &limits())?;
-        if is_missing(&self.client).await?
-            && let Some(rows) = Program::batch(batch).on_empty_store()
+        let txn = NativeTxn::from(batch);
+        if self.client.is_missing().await?
+            && let Some(reply) = read::on_empty_store(&txn)
         {
-            return program::outcome(batch, rows);
+            return Ok(reply.into_outcome());
         }
         prepare::before_write(&self.client).await?;
         if batch.is_claim() {
             prepare::ensure_level(&self.client, RECOVERY_LEVEL).await?;
         }
-        let (call, bytes, notification) = Program::commit(batch, self.client.config.recovery_delay);
-        program::outcome(batch, writer.write(call, bytes, notification).await?)
+        let delay = self.client.config.recovery_delay;
+        let write = match program::put_one(batch, delay) {
+            Some(put) => put,
+            None => Program::new(&txn)?.into_write(delay),
+        };
+        Ok(program::reply(&txn, writer.write(write).await?)?.into_outcome())
     }
 
     async fn native_txn(&self, txn: &NativeTxn) -> Result<NativeReply> {
         let writer = self.writer()?;
-        let mut program = Program::txn(txn)?;
+        let program = Program::new(txn)?;
         check_txn(txn, &limits())?;
-        if is_missing(&self.client).await?
-            && let Some(rows) = program.on_empty_store()
+        if self.client.is_missing().await?
+            && let Some(reply) = read::on_empty_store(txn)
         {
-            return program::reply(txn, rows);
+            return Ok(reply);
         }
         if !program.only_reads() {
             prepare::before_write(&self.client).await?;
@@ -189,10 +185,8 @@ impl Backend for PostgresBackend {
         if txn.is_claim() {
             prepare::ensure_level(&self.client, RECOVERY_LEVEL).await?;
         }
-        let (bytes, notification) = (program.bytes, std::mem::take(&mut program.notification));
         let delay = if txn.skips_recovery_delay { Duration::ZERO } else { self.client.config.recovery_delay };
-        let call = program.into_call(delay);
-        program::reply(txn, writer.write(call, bytes, notification).await?)
+        program::reply(txn, writer.write(program.into_write(delay)).await?)
     }
 
     async fn watch(&self, spec: &WatchSpec) -> Result<Feed> {
@@ -208,7 +202,7 @@ impl Backend for PostgresBackend {
     }
 
     async fn revoke(&self, lease: &LeaseId) -> Result<()> {
-        lease::revoke(self.client()?, || self.writer(), lease).await
+        lease::revoke(self.client()?, &*self.writer()?, lease).await
     }
 
     async fn lease_info(&self, lease: &LeaseId) -> Result<LeaseInfo> {
@@ -216,7 +210,6 @@ impl Backend for PostgresBackend {
     }
 
     async fn compact(&self, before: Revision) -> Result<()> {
-        prepare::before_change(self.client()?).await?;
         prepare::ensure_writable(self.client()?).await?;
         let rows = self.client()?.ask(Call::new("compact").number(number(before))).await?;
         let newest = revision(rows.first().ok_or_else(unexpected)?.number);
@@ -258,6 +251,6 @@ impl Backend for PostgresBackend {
 #[async_trait]
 impl LostWrites for PostgresBackend {
     async fn has_lost(&self, revision: Revision) -> Result<bool> {
-        recovery::has_lost(self.client()?, revision).await
+        read::has_lost(self.client()?, revision).await
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use kvdb_core::{Entry, Key, KeyRange, LeaseId, Result, Revision};
-use kvdb_net::{ByAge, half_open};
+use kvdb_net::{ByAge, compacted, future_revision, half_open};
 use tokio_postgres::Row;
 use tokio_postgres::types::{IsNull, ToSql, Type, to_sql_checked};
 
@@ -45,9 +45,10 @@ impl Call {
         Self { function, arguments: Vec::new(), after: None, filter: Filter::Nothing }
     }
 
-    /// Starts a call of `changes` with its first argument.
-    pub(crate) fn changes(after: i64) -> Self {
-        Self { after: Some(after), ..Self::new("changes").number(after) }
+    /// Starts a call of `changes` with its first arguments.
+    pub(crate) fn changes(after: Position, bounds: &Bounds) -> Self {
+        let call = Self::new("changes").number(after.revision).with(after.index, Type::INT4).bounds(bounds);
+        Self { after: Some(after.revision), ..call }
     }
 
     pub(crate) fn with(mut self, value: impl ToSql + Sync + Send + 'static, r#type: Type) -> Self {
@@ -71,6 +72,10 @@ impl Call {
         self.with(Blob(value.into()), Type::BYTEA)
     }
 
+    pub(crate) fn bounds(self, bounds: &Bounds) -> Self {
+        self.bytes(bounds.first.clone()).bytes(bounds.until.clone())
+    }
+
     pub(crate) fn flag(self, value: bool) -> Self {
         self.with(value, Type::BOOL)
     }
@@ -91,10 +96,7 @@ impl Call {
         let Some(ByAge { keys, until, is_oldest }) = by_age else { return self };
         self.filter = Filter::ByAge;
         let direction = if is_oldest { 1 } else { -1 };
-        self.with(op, Type::INT4)
-            .number(direction)
-            .number(number(until))
-            .number(i64::try_from(keys).unwrap_or(i64::MAX))
+        self.with(op, Type::INT4).number(direction).number(number(until)).number(bigint(keys))
     }
 
     pub(crate) const fn statement_id(&self) -> StatementId {
@@ -204,15 +206,11 @@ impl ReplyRow {
         let bytes = |column| Ok(row.try_get::<_, Option<&[u8]>>(column)?.map(Bytes::copy_from_slice));
         // A function that returns nothing has one empty row.
         if row.len() < 10 {
-            let r#type = row.columns().first().map(|column| column.type_());
-            let number = if r#type == Some(&Type::INT8) {
-                row.try_get(0)?
-            } else if r#type == Some(&Type::INT4) {
-                row.try_get::<_, Option<i32>>(0)?.map(i64::from)
-            } else if r#type == Some(&Type::BOOL) {
-                row.try_get::<_, Option<bool>>(0)?.map(i64::from)
-            } else {
-                None
+            let number = match row.columns().first().map(|column| column.type_()) {
+                Some(&Type::INT8) => row.try_get(0)?,
+                Some(&Type::INT4) => row.try_get::<_, Option<i32>>(0)?.map(i64::from),
+                Some(&Type::BOOL) => row.try_get::<_, Option<bool>>(0)?.map(i64::from),
+                _ => None,
             };
             return Ok(Some(Self { number, ..Self::default() }));
         }
@@ -296,19 +294,59 @@ pub(crate) struct Horizon {
     pub(crate) pruned: Revision,
 }
 
+impl Horizon {
+    /// Returns the revision to read at.
+    ///
+    /// # Errors
+    /// Returns `FutureRevision` or `Compacted` if `at` is outside the history.
+    pub(crate) fn readable(&self, at: Option<Revision>) -> Result<Revision> {
+        match at {
+            None => Ok(self.newest),
+            Some(at) if at > self.newest => Err(future_revision(self.newest)),
+            Some(at) if at < self.oldest => Err(compacted(self.oldest)),
+            Some(at) => Ok(at),
+        }
+    }
+}
+
+/// Identifies a change in the log.
+#[derive(Clone, Copy)]
+pub(crate) struct Position {
+    pub(crate) revision: i64,
+    /// Orders the changes of one revision.
+    pub(crate) index: i32,
+}
+
+impl Position {
+    pub(crate) const fn end_of(revision: i64) -> Self {
+        Self { revision, index: i32::MAX }
+    }
+}
+
+/// A range of keys that includes `first` and excludes `until`.
+#[derive(Debug)]
+pub(crate) struct Bounds {
+    pub(crate) first: Vec<u8>,
+    pub(crate) until: Vec<u8>,
+}
+
+/// Converts a range. An unbounded end becomes a value that sorts after every key.
+pub(crate) fn bounds(range: &KeyRange) -> Bounds {
+    let (first, until) = half_open(range);
+    Bounds { first, until: until.unwrap_or_else(|| vec![u8::MAX; KEY_BYTES + 1]) }
+}
+
 pub(crate) fn revision(number: Option<i64>) -> Revision {
     Revision::new(number.unwrap_or_default().unsigned_abs())
 }
 
-/// Converts a revision to a `bigint`, saturating at `i64::MAX`.
 pub(crate) fn number(revision: Revision) -> i64 {
-    i64::try_from(revision.get()).unwrap_or(i64::MAX)
+    bigint(revision.get())
 }
 
-/// Returns a range's inclusive start and exclusive end. An unbounded end becomes a value that sorts after every key.
-pub(crate) fn bounds(range: &KeyRange) -> (Vec<u8>, Vec<u8>) {
-    let (start, end) = half_open(range);
-    (start, end.unwrap_or_else(|| vec![u8::MAX; KEY_BYTES + 1]))
+/// Converts an unsigned number to a `bigint`, saturating at `i64::MAX`.
+pub(crate) fn bigint(number: impl TryInto<i64>) -> i64 {
+    number.try_into().unwrap_or(i64::MAX)
 }
 
 pub(crate) fn duration(milliseconds: Option<i64>) -> Option<Duration> {

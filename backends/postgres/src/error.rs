@@ -7,7 +7,7 @@ use std::error::Error as StdError;
 use std::time::Duration;
 
 use kvdb_core::backend::Recovery;
-use kvdb_core::{Error, ErrorKind, LeaseId, Retry};
+use kvdb_core::{Error, ErrorKind, LeaseId};
 use kvdb_net::{Call, Effect, Failure, invalid, root_cause, tls_problem};
 use tokio_postgres::error::{DbError, Severity};
 
@@ -39,7 +39,7 @@ pub(crate) fn login_error(source: tokio_postgres::Error, has_options: bool) -> E
     };
     match source.as_db_error().filter(|_| has_options).filter(is_about_options) {
         Some(refused) => invalid(format!("{}: change or remove `options`", refused.message().escape_debug())),
-        None => error(Call::Read, source),
+        None => read_error(source),
     }
 }
 
@@ -59,16 +59,19 @@ impl From<tokio_postgres::Error> for NoResult {
     }
 }
 
+/// Converts the error of a statement that is safe to repeat.
+pub(crate) fn read_error(source: impl Into<NoResult>) -> Error {
+    error(Call::Read, source)
+}
+
 pub(crate) fn error(call: Call, source: impl Into<NoResult>) -> Error {
     let unavailable = |effect, message| Failure::new(ErrorKind::Unavailable, effect, message).error(call);
     let source = match source.into() {
         NoResult::Failed(source) => source,
         NoResult::NotSent => return unavailable(Effect::NotDone, "the connection to PostgreSQL has ended"),
         NoResult::Mismatch => {
-            return unavailable(
-                Effect::Unknown,
-                "the reply belongs to another call: update the pooler, or connect directly",
-            );
+            let message = "the reply belongs to another call: update the pooler, or connect directly";
+            return unavailable(Effect::Unknown, message);
         }
     };
     if let Some(refused) = source.as_db_error() {
@@ -214,11 +217,11 @@ pub(crate) fn empty_table(table: &str) -> Error {
     let message = format!(
         "{INCOMPLETE}: the table {table} is empty. Wait if a restore is running, or else restore it again{SEE_REPAIRS}"
     );
-    Error::new(ErrorKind::Unavailable, message).with_retry(Retry::Safe)
+    Error::new(ErrorKind::Unavailable, message)
 }
 
 pub(crate) fn vanished(cause: &str) -> Error {
-    Error::new(ErrorKind::Unavailable, format!("{cause}{VANISHED}")).with_retry(Retry::Safe)
+    Error::new(ErrorKind::Unavailable, format!("{cause}{VANISHED}"))
 }
 
 /// Returns whether a login failed because the database does not exist.

@@ -7,8 +7,8 @@ use kvdb_core::{ErrorKind, Options, Result};
 use kvdb_net::invalid;
 
 use crate::config::read_config;
+use crate::connection::client::Client;
 use crate::connection::link::{Link, column};
-use crate::connection::state::Client;
 use crate::error::INCOMPLETE;
 
 pub(crate) const SALVAGE: Salvage = Salvage {

@@ -8,18 +8,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kvdb_core::{ErrorKind, Result};
-use kvdb_net::{Call as Kind, backoff, within};
+use kvdb_net::{backoff, within};
 use tokio::time::{Instant, sleep};
 
-use crate::call::{Call, Horizon};
-use crate::connection::client::is_missing;
-use crate::connection::expiry::expire;
+use crate::call::Call;
+use crate::connection::client::Client;
 use crate::connection::link::Link;
-use crate::connection::state::Client;
-use crate::connection::store;
-use crate::connection::subscription;
-use crate::error::{error, unexpected};
-use crate::watch::poll::poll;
+use crate::connection::store::expire_leases;
+use crate::watch::poll::{keep_polling, poll};
 
 /// How often the client on duty looks for expired leases.
 const TICK: Duration = Duration::from_millis(250);
@@ -35,24 +31,30 @@ const UNWATCHED: Duration = Duration::from_secs(10);
 /// How long a client with watches waits for a new connection before it reports an outage. It keeps connecting afterwards.
 const UNREACHABLE: Duration = Duration::from_secs(2);
 
-/// Starts the upkeep of a handle. It ends when the handle is closed.
+/// Starts the background tasks of a handle. Polling is a separate task, because the upkeep can block on writers.
 pub(crate) fn start(client: &Arc<Client>) {
-    let client = Arc::clone(client);
+    spawn_until_closed(client, keep_running(Arc::clone(client)));
+    spawn_until_closed(client, keep_polling(Arc::clone(client)));
+}
+
+fn spawn_until_closed(client: &Client, task: impl Future<Output = ()> + Send + 'static) {
+    let mut closed = client.gate.subscribe();
     tokio::spawn(async move {
-        let (mut closed, mut backoff) = (client.gate.subscribe(), backoff());
-        let mut upkeep = Upkeep { client: rand::random_range(0..1 << 16), ..Upkeep::default() };
-        while !*closed.borrow() {
-            let ended = tokio::select! {
-                _ = closed.wait_for(|closed| *closed) => return,
-                ended = upkeep.run(&client) => ended,
-            };
-            if ended.is_err_and(|error| *error.kind() == ErrorKind::Closed) {
-                return;
-            }
-            upkeep.may_be_replaced = true;
-            backoff.pause_until_closed(&mut closed).await;
+        tokio::select! {
+            biased;
+            _ = closed.wait_for(|closed| *closed) => {}
+            () = task => {}
         }
     });
+}
+
+async fn keep_running(client: Arc<Client>) {
+    let mut backoff = backoff();
+    let mut upkeep = Upkeep { client: rand::random_range(0..1 << 16), ..Upkeep::default() };
+    while !upkeep.run(&client).await.is_err_and(|error| error == ErrorKind::Closed) {
+        upkeep.may_be_replaced = true;
+        backoff.pause().await;
+    }
 }
 
 #[derive(Debug, Default)]
@@ -71,14 +73,15 @@ impl Upkeep {
     /// Works until its connection ends or is silent for too long.
     async fn run(&mut self, client: &Arc<Client>) -> Result<()> {
         client.tidy(None);
-        while is_missing(client).await? {
+        while client.is_missing().await? {
             self.may_be_replaced = true;
             sleep(TICK).await;
             client.tidy(None);
         }
         // An idle watch makes no calls, so this is the only place that can report its outage.
         if client.signal.has_watches() {
-            let (began, connected) = (Instant::now(), within(UNREACHABLE, client.link()).await);
+            let began = Instant::now();
+            let connected = within(UNREACHABLE, client.link()).await;
             if connected.is_err() {
                 client.gate.note(began, &connected);
             }
@@ -88,40 +91,39 @@ impl Upkeep {
         tokio::select! {
             ended = self.work(client, &link) => ended,
             () = client.loses(&link) => Ok(()),
-            never = keep_tidy(client, &link) => match never {},
+            never = keep_tidy(client, &link) => never,
         }
     }
 
     async fn work(&mut self, client: &Arc<Client>, link: &Arc<Link>) -> Result<()> {
-        let failed = |source| error(Kind::Read, source);
         let tick = TICK.min(client.config.poll_interval);
         if self.may_be_replaced {
-            subscription::detect(client, link).await?;
+            client.store.subscription.detect(link).await?;
         }
         // When this client last had a watch, or `None` if it is not listening for notifications.
         let mut listening: Option<Instant> = None;
         while link.takes_calls() {
             let watches = client.signal.has_watches();
             // A pooler may deliver no notifications, and a subscription sends none.
-            let may_listen = link.is_direct && !client.subscription.is_passive();
+            let may_listen = link.is_direct && !client.store.subscription.is_passive();
             if watches && !may_listen {
                 poll(client).await?;
             } else if watches {
                 if listening.replace(Instant::now()).is_none() {
-                    link.listen(true).await.map_err(failed)?;
+                    link.listen(true).await?;
                     // Watches must read what was written while no notifications arrived.
                     client.signal.wake_all();
                 }
             } else if listening.take_if(|last| last.elapsed() > UNWATCHED).is_some() {
-                link.listen(false).await.map_err(failed)?;
+                link.listen(false).await?;
             }
             tokio::select! {
                 () = client.signal.registered(), if may_listen && listening.is_none() => continue,
                 () = sleep(tick) => {}
             }
-            if client.subscription.is_passive() {
-                if is_due(&mut self.asked, ASK) && !subscription::detect(client, link).await? {
-                    store::activate(client, link).await?;
+            if client.store.subscription.is_passive() {
+                if is_due(&mut self.asked, ASK) && !client.store.subscription.detect(link).await? {
+                    client.store.activate(link).await?;
                 }
                 continue;
             }
@@ -129,17 +131,17 @@ impl Upkeep {
             if client.store.is_read_only() {
                 self.on_duty = false;
                 if is_due(&mut self.asked, ASK) {
-                    expire(link).await?;
-                    store::refresh_level(client, link).await?;
+                    expire_leases(link).await?;
+                    client.store.refresh(link).await?;
                 }
                 continue;
             }
             let pause = if self.on_duty { TICK } else { ASK.mul_f64(rand::random_range(0.8..1.2)) };
             if is_due(&mut self.asked, pause) {
-                let rows = link.call(Call::new("on_duty").number(self.client)).await.map_err(failed)?;
+                let rows = link.call(Call::new("on_duty").number(self.client)).await?;
                 self.on_duty = rows.first().and_then(|row| row.number) == Some(1);
                 if self.on_duty {
-                    expire(link).await?;
+                    expire_leases(link).await?;
                 }
             }
             if self.on_duty && is_due(&mut self.history, HISTORY) {
@@ -156,21 +158,15 @@ impl Upkeep {
 
 /// Deletes old history. This fails if a restore has brought back level 1, so a failure makes the client check the level.
 async fn trim(client: &Arc<Client>, link: &Link) -> Result<()> {
-    if let Err(error) = client.ask(trim_call(client, false)).await {
-        store::refresh_level(client, link).await?;
+    if let Err(error) = client.ask(client.store.trim_call(false)).await {
+        client.store.refresh(link).await?;
         return Err(error);
     }
     Ok(())
 }
 
-/// Returns the call that deletes old history. If `passing` is set, the server leaves the work to the client on duty, if there
-/// is one.
-pub(crate) fn trim_call(client: &Client, passing: bool) -> Call {
-    Call::new("kvdb_trim").number(client.config.own_history()).flag(passing)
-}
-
 /// Closes other connections when they are dead or no longer needed.
-async fn keep_tidy(client: &Client, link: &Arc<Link>) -> std::convert::Infallible {
+async fn keep_tidy(client: &Client, link: &Arc<Link>) -> ! {
     loop {
         sleep(TICK).await;
         client.tidy(Some(link));
@@ -184,9 +180,4 @@ fn is_due(last: &mut Option<Instant>, every: Duration) -> bool {
         *last = Some(Instant::now());
     }
     due
-}
-
-pub(crate) async fn horizon(client: &Arc<Client>) -> Result<Horizon> {
-    let rows = client.ask(Call::new("read_horizon")).await?;
-    rows.first().ok_or_else(unexpected)?.horizon()
 }

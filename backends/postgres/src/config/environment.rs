@@ -26,7 +26,8 @@ pub(crate) fn read(endpoints: &[String], mut options: Options, environment: &Env
     if options.get("sslmode") == Some("") {
         options = options.without("sslmode");
     }
-    let (given, settings) = (dialects::translate(&options)?, Settings::new(environment)?);
+    let given = dialects::translate(&options)?;
+    let settings = Settings::new(environment)?;
     for (variable, option, values) in DEFAULTS {
         if !is_set(&options, option)
             && let Some(value) = one_of(&settings, variable, values)?
@@ -68,13 +69,13 @@ fn password(options: Options, given: &Options, environment: &Environment) -> Opt
     }
     // `kvdb::connect` uses `KVDB_PASSWORD` only with the option `username`. This line also covers its alias `user`.
     let own = environment.get("KVDB_PASSWORD").filter(|_| is_set(given, "username"));
-    if is_set(given, "passfile") {
-        return own.into_iter().fold(options, |options, own| options.password(&Secret::new(own)));
+    if is_set(given, "passfile") && own.is_none() {
+        return options;
     }
     if let Some(password) = own.or(environment.get("PGPASSWORD")) {
         return options.password(&Secret::new(password));
     }
-    let default = || in_home(environment, ".pgpass").or_else(|| in_app_data(environment, "pgpass.conf"));
+    let default = || user_file(environment, ".pgpass", "pgpass.conf");
     match environment.get("PGPASSFILE").map(PathBuf::from).or_else(default) {
         Some(file) => options.set("passfile", file.display()),
         None => options,
@@ -207,8 +208,7 @@ impl<'a> Settings<'a> {
     fn new(environment: &'a Environment) -> Result<Self> {
         let Some(name) = environment.get("PGSERVICE") else { return Ok(Self { environment, service: Vec::new() }) };
         let own = environment.get("PGSERVICEFILE").map(PathBuf::from);
-        let own = own.or_else(|| in_home(environment, ".pg_service.conf"));
-        let own = own.or_else(|| in_app_data(environment, ".pg_service.conf"));
+        let own = own.or_else(|| user_file(environment, ".pg_service.conf", ".pg_service.conf"));
         // Each build of libpq has its own default directory. kvdb uses the directory of Debian's build.
         let shared = Path::new(environment.get("PGSYSCONFDIR").unwrap_or("/etc/postgresql-common"));
         for file in own.into_iter().chain([shared.join("pg_service.conf")]) {
@@ -248,36 +248,26 @@ fn service(services: &str, name: &str) -> Option<Vec<(String, String)>> {
     let mut lines = services.lines().map(str::trim);
     lines.find(|line| line.starts_with(&header))?;
     let options = lines.take_while(|line| !line.starts_with('[')).filter_map(|line| line.split_once('='));
-    Some(
-        options
-            .map(|(name, value)| (format!("PG{}", name.replace('_', "").to_uppercase()), value.to_owned()))
-            .collect(),
-    )
+    let variable = |option: &str| format!("PG{}", option.replace('_', "").to_uppercase());
+    Some(options.map(|(option, value)| (variable(option), value.to_owned())).collect())
 }
 
 /// Returns the value of a variable. An unknown value is an error, because ignoring a typo could switch a check off.
 fn one_of(settings: &Settings<'_>, variable: &str, values: &[&'static str]) -> Result<Option<&'static str>> {
     let Some(given) = settings.get(variable) else { return Ok(None) };
-    match values.iter().find(|value| value.eq_ignore_ascii_case(given.trim())) {
-        Some(value) => Ok(Some(value)),
-        None => {
-            Err(invalid(format!("{variable} is `{}`: set it to one of {}", given.escape_debug(), values.join(", "))))
-        }
-    }
+    let unknown =
+        || invalid(format!("{variable} is `{}`: set it to one of {}", given.escape_debug(), values.join(", ")));
+    values.iter().copied().find(|value| value.eq_ignore_ascii_case(given.trim())).ok_or_else(unknown).map(Some)
 }
 
 fn is_set(options: &Options, name: &str) -> bool {
     options.get(name).is_some_and(|value| !value.is_empty())
 }
 
-/// Returns the file `name` in the home directory, if that file exists.
-fn in_home(environment: &Environment, name: &str) -> Option<PathBuf> {
-    Some(home(environment)?.join(name)).filter(|file| file.exists())
-}
-
-/// Returns the file `name` in [`app_data`], if that file exists.
-fn in_app_data(environment: &Environment, name: &str) -> Option<PathBuf> {
-    Some(app_data(environment)?.join(name)).filter(|file| file.exists())
+/// Returns the file `in_home` in the home directory, or else the file `in_app_data` in [`app_data`], if either exists.
+fn user_file(environment: &Environment, in_home: &str, in_app_data: &str) -> Option<PathBuf> {
+    let existing = |directory: Option<PathBuf>, name| Some(directory?.join(name)).filter(|file| file.exists());
+    existing(home(environment), in_home).or_else(|| existing(app_data(environment), in_app_data))
 }
 
 /// Returns the directory of libpq's files on Windows. See <https://www.postgresql.org/docs/current/libpq-pgpass.html>.

@@ -24,8 +24,9 @@ pub(crate) const LONGEST_DELAY: Duration = Duration::from_hours(7 * 24);
 pub(crate) const KEY_BYTES: usize = 2_560;
 const VALUE_BYTES: usize = 16 << 20;
 const BATCH_OPS: usize = 4_096;
-/// One millisecond to 136 years.
-pub(crate) const TTLS: (Duration, Duration) = (Duration::from_millis(1), Duration::from_secs(u32::MAX as u64));
+pub(crate) const TTL_MIN: Duration = Duration::from_millis(1);
+/// 136 years.
+pub(crate) const TTL_MAX: Duration = Duration::from_secs(u32::MAX as u64);
 /// The client on duty checks for expired leases every 250 ms. If it dies, another client takes over within 2.5 s.
 const TTL_SLACK: Duration = Duration::from_secs(3);
 
@@ -249,17 +250,6 @@ fn milliseconds<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, D::Error
     Ok(Duration::from_millis(u32::deserialize(from)?.into()))
 }
 
-/// The options `keepalives*` and `tcp_user_timeout`. A zero leaves the default of the operating system.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Keepalives {
-    pub(crate) is_off: bool,
-    pub(crate) idle: Duration,
-    pub(crate) interval: Duration,
-    pub(crate) count: u32,
-    #[cfg_attr(not(any(target_os = "linux", target_os = "android")), expect(dead_code, reason = "only Linux has it"))]
-    pub(crate) user_timeout: Duration,
-}
-
 /// See [`PostgresConfig::channel_binding`].
 #[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Eq)]
 #[serde(rename_all = "kebab-case")]
@@ -340,15 +330,11 @@ impl PostgresConfig {
     /// # Errors
     /// `InvalidConfig` naming the option.
     pub(crate) fn check(&self) -> Result<()> {
-        let plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_';
         let name = &self.schema;
+        let is_plain = name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_');
         // The name of a schema has at most 63 bytes. `pg_` belongs to the server.
-        if name.is_empty()
-            || name.len() > 63
-            || !name.chars().all(plain)
-            || name.starts_with("pg_")
-            || starts_with_digit(name)
-        {
+        let has_valid_start = name.starts_with(|first: char| !first.is_ascii_digit()) && !name.starts_with("pg_");
+        if !is_plain || !has_valid_start || name.len() > 63 {
             return Err(invalid(
                 "`schema` is a name of a-z, 0-9 and _ that begins with a letter, at most 63 characters long",
             ));
@@ -383,16 +369,6 @@ impl PostgresConfig {
     pub(crate) fn lists(&self) -> Lists {
         let given = |list: &Option<String>| list.clone().filter(|list| !list.is_empty());
         Lists { host: given(&self.host), hostaddr: given(&self.hostaddr), port: given(&self.port) }
-    }
-
-    pub(crate) fn tcp_keepalives(&self) -> Keepalives {
-        Keepalives {
-            is_off: !self.keepalives,
-            idle: self.keepalives_idle,
-            interval: self.keepalives_interval,
-            count: self.keepalives_count,
-            user_timeout: self.tcp_user_timeout,
-        }
     }
 
     /// Returns whether Unix sockets skip TLS. They do with `sslmode=require`, even if another option has raised the mode
@@ -481,6 +457,9 @@ impl PostgresConfig {
         if let Some(name) = self.database.as_deref().filter(|name| !name.is_empty()) {
             login.dbname(name);
         }
+        if let Some(options) = self.options.as_deref().filter(|options| !options.is_empty()) {
+            login.options(options);
+        }
         login.password(password.reveal());
         login.application_name(&self.application_name);
         login.channel_binding(match self.channel_binding {
@@ -492,14 +471,8 @@ impl PostgresConfig {
     }
 }
 
-fn starts_with_digit(name: &str) -> bool {
-    name.starts_with(|first: char| first.is_ascii_digit())
-}
-
 pub(crate) fn read_config(options: &Options) -> Result<PostgresConfig> {
-    let mut config = PostgresConfig::read(options)?;
-    config.password_file = options.password_file().map(Path::to_owned);
-    Ok(config)
+    Ok(PostgresConfig { password_file: options.password_file().map(Path::to_owned), ..PostgresConfig::read(options)? })
 }
 
 pub(crate) fn limits() -> Limits {
@@ -510,9 +483,9 @@ pub(crate) fn limits() -> Limits {
         batch_bytes: VALUE_BYTES + (1 << 20),
         leases_per_batch: BATCH_OPS,
         ttl_known: true,
-        ttl_min: TTLS.0,
-        ttl_max: Some(TTLS.1),
-        ttl_granularity: TTLS.0,
+        ttl_min: TTL_MIN,
+        ttl_max: Some(TTL_MAX),
+        ttl_granularity: TTL_MIN,
         ttl_slack: TTL_SLACK,
     }
 }

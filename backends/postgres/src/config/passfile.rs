@@ -26,7 +26,8 @@ pub(crate) fn password(file: &Path, address: &Address, config: &PostgresConfig) 
     }
     let user = config.effective_user();
     let database = config.effective_database();
-    let (host, port) = (address.name(), address.port.to_string());
+    let host = address.name();
+    let port = address.port.to_string();
     let hosts = [host.as_str(), if address.is_default() { "localhost" } else { &host }];
     find(Secret::from_file(file)?.reveal(), [&hosts, &[&port], &[&database], &[&user]]).ok_or_else(|| {
         unusable(&format!("has no line for `{}`", format!("{host}:{port}:{database}:{user}").escape_debug()))
@@ -50,7 +51,8 @@ fn find(text: &str, wanted: [&[&str]; 4]) -> Option<Secret> {
 
 /// Returns the first field without its escapes, and the text after its colon if it has one.
 fn field(text: &str) -> (String, Option<&str>) {
-    let (mut value, mut rest) = (String::new(), text.chars());
+    let mut value = String::new();
+    let mut rest = text.chars();
     while let Some(next) = rest.next() {
         match next {
             ':' => return (value, Some(rest.as_str())),

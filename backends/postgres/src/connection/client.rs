@@ -10,22 +10,21 @@ use std::time::Duration;
 
 use kvdb_core::backend::Gate;
 use kvdb_core::{Error, ErrorKind, Operation, Result};
-use kvdb_net::{Attempts, Call as Kind, Health, Lookups, Pool};
+use kvdb_net::{Attempts, Health, Lookups, Pool, Server, ServerHealth};
 use parking_lot::Mutex;
 
 use crate::call::{Call, ReplyRow, number};
 use crate::config::address::Address;
 use crate::config::{Create, PostgresConfig};
 use crate::connection::connect::NEXT_HOST;
-use crate::connection::expiry::expire;
-use crate::connection::link::{Link, SILENT};
+use crate::connection::link::{Link, SILENT, column};
 use crate::connection::login::Login;
 use crate::connection::primary::{self, Primaries, check_primary};
 use crate::connection::session::{self, Sessions};
+use crate::connection::signal::Signal;
 use crate::connection::socket::{self, Route, within_dial};
-use crate::connection::state::{Client, Host, Store, Subscription};
-use crate::connection::store;
-use crate::error::{error, is_missing_database, unexpected, vanished};
+use crate::connection::store::{Store, expire_leases};
+use crate::error::{is_missing_database, unexpected, vanished};
 
 /// Calls prefer other connections if a reply is missing for this long.
 const SLOW: Duration = Duration::from_millis(250);
@@ -35,6 +34,42 @@ const DEAD: Duration = Duration::from_secs(15);
 const IDLE: Duration = Duration::from_mins(1);
 /// The pause after a failed attempt to open another connection.
 const PAUSE: Duration = Duration::from_secs(10);
+
+/// The connections to the primary. They are opened on demand: sequential calls share one, and concurrent calls open more.
+#[derive(derive_more::Debug)]
+#[debug("{:?}", self.endpoints())]
+pub(crate) struct Client {
+    pub(crate) config: PostgresConfig,
+    pub(crate) store: Store,
+    pub(crate) login: Login,
+    pub(crate) hosts: Pool<Host>,
+    pub(crate) primaries: Primaries,
+    links: Mutex<Vec<Arc<Link>>>,
+    /// Attempts to open a connection.
+    attempts: Attempts,
+    pub(crate) lookups: Lookups,
+    pub(crate) signal: Arc<Signal>,
+    /// Whether another client had watches at the last write.
+    pub(crate) watched: AtomicBool,
+    pub(crate) gate: Gate,
+    /// Starts the handle's background tasks. It runs once, when the first connection is open.
+    start_tasks: fn(&Arc<Self>),
+    /// Whether the background tasks were started.
+    pub(crate) maintained: AtomicBool,
+}
+
+#[derive(Debug)]
+pub(crate) struct Host {
+    pub(crate) address: Address,
+    pub(crate) health: Health,
+    sessions: Sessions,
+}
+
+impl Server for Host {
+    fn is_ejected(&self) -> bool {
+        self.health.state() != ServerHealth::Healthy
+    }
+}
 
 impl Client {
     /// Checks the options. Connects with the first call.
@@ -59,9 +94,26 @@ impl Client {
             start_tasks,
             maintained: AtomicBool::new(false),
             config: config.clone(),
-            store: Store::default(),
-            subscription: Subscription::default(),
+            store: Store::new(config),
         })
+    }
+
+    pub(crate) fn endpoints(&self) -> Vec<String> {
+        self.hosts.servers().iter().map(|host| host.address.to_string()).collect()
+    }
+
+    /// Returns whether the store has yet to be created, which is only possible with `create=on-write`.
+    pub(crate) async fn is_missing(self: &Arc<Self>) -> Result<bool> {
+        if self.config.create != Create::OnWrite || self.store.level() > 0 {
+            return Ok(false);
+        }
+        let link = self.link().await?;
+        if self.store.level() == 0 {
+            let client = Arc::clone(self);
+            let found = in_task(async move { link.promptly(client.store.inspect(&link)).await }).await?;
+            self.store.record(&found);
+        }
+        Ok(self.store.level() == 0)
     }
 
     /// Makes a read-only or idempotent call.
@@ -69,7 +121,7 @@ impl Client {
     /// # Cancel safety
     /// Dropping the future does not cancel a call that has been sent.
     pub(crate) async fn ask(self: &Arc<Self>, call: Call) -> Result<Vec<ReplyRow>> {
-        if is_missing(self).await? {
+        if self.is_missing().await? {
             return call.on_empty_store().ok_or_else(unexpected);
         }
         if call.waits_like_a_write() {
@@ -106,7 +158,7 @@ impl Client {
     /// Sends a call on `link`. `changes` takes a write's first steps if it is called with a revision that the store hasn't
     /// reached, which would damage a subscriber's copy. In that case, a passive handle gets only the horizon.
     async fn read_on(&self, link: &Arc<Link>, call: &Call) -> Result<Vec<ReplyRow>> {
-        if let Some(after) = call.after.filter(|_| self.subscription.is_passive()) {
+        if let Some(after) = call.after.filter(|_| self.store.subscription.is_passive()) {
             let rows = ask_on(Arc::clone(link), Call::new("read_horizon")).await?;
             if number(rows.first().ok_or_else(unexpected)?.horizon()?.newest) < after {
                 return Ok(rows);
@@ -119,12 +171,17 @@ impl Client {
     /// have dropped those too, and detecting that would take another `SILENT` for each.
     pub(crate) async fn loses(&self, link: &Link) {
         link.falls_silent().await;
-        self.links.lock().iter().filter(|other| other.since_reply() >= SILENT).for_each(|other| other.leave());
+        self.leave_links(|other| other.since_reply() >= SILENT);
+    }
+
+    /// Sends no more calls on the connections that satisfy `is_stale`.
+    pub(crate) fn leave_links(&self, is_stale: impl Fn(&Link) -> bool) {
+        self.links.lock().iter().filter(|link| is_stale(link)).for_each(|link| link.leave());
     }
 
     /// Makes an idempotent call. If it is queued behind a slow call, it is also sent on another connection.
-    pub(crate) async fn ask_urgently(self: &Arc<Self>, call: Call) -> Result<Vec<ReplyRow>> {
-        if is_missing(self).await? {
+    pub(crate) async fn ask_hedged(self: &Arc<Self>, call: Call) -> Result<Vec<ReplyRow>> {
+        if self.is_missing().await? {
             return self.ask(call).await;
         }
         let first = self.link().await?;
@@ -150,7 +207,11 @@ impl Client {
         if let Some(best) = self.choose(|_| true) {
             return Ok(best);
         }
-        self.open().await.map_err(|error| match error.kind() {
+        // Another call may open a connection first.
+        let opened = || self.links.lock().iter().find(|link| link.takes_calls()).cloned();
+        // Boxed, because it is large and seldom needed.
+        let opening = Box::pin(self.lookups.unless_late(self.attempts.make(opened, Arc::clone(self).add())));
+        opening.await.map_err(|error| match error.kind() {
             // The role lacks permission for the whole store, not for one key.
             ErrorKind::PermissionDenied => error.with_operation(Operation::Connect),
             _ => error,
@@ -178,8 +239,7 @@ impl Client {
                 return Ok(link);
             }
             let checked = Arc::clone(&link);
-            let check = tokio::spawn(async move { checked.promptly(session::check_progress(&checked)).await });
-            check.await.map_err(|_| Gate::closed_error())??;
+            in_task(async move { checked.promptly(session::check_progress(&checked)).await }).await?;
             let links = self.links.lock();
             if has_room(&links) {
                 link.takes_writes.store(true, Relaxed);
@@ -209,13 +269,6 @@ impl Client {
         }
     }
 
-    /// Opens a connection, or reuses one that another call has just opened.
-    async fn open(self: &Arc<Self>) -> Result<Arc<Link>> {
-        let opened = || self.links.lock().iter().find(|link| link.takes_calls()).cloned();
-        // Boxed, because it is large and seldom needed.
-        Box::pin(self.lookups.unless_late(self.attempts.make(opened, Arc::clone(self).add()))).await
-    }
-
     pub(crate) fn is_connected(&self) -> bool {
         self.links.lock().iter().any(|link| link.takes_calls())
     }
@@ -223,12 +276,12 @@ impl Client {
     /// Opens a connection to the primary.
     async fn add(self: Arc<Self>) -> Result<Arc<Link>> {
         let link = Arc::new(self.connect_with(&self.lookups, |host| self.connect_to(host)).await?);
-        if !self.maintained.load(Relaxed) && self.store.level() > 0 && !self.subscription.is_passive() {
+        if !self.maintained.load(Relaxed) && self.store.level() > 0 && !self.store.subscription.is_passive() {
             // While writes wait, the connection still serves reads.
             if link.promptly(async { Ok(session::check_progress(&link).await.is_ok()) }).await? {
                 link.takes_writes.store(true, Relaxed);
                 // Keys whose leases expired while no client was connected are deleted before the first read.
-                within_dial(self.config.dial_timeout, expire(&link)).await?;
+                within_dial(self.config.dial_timeout, expire_leases(&link)).await?;
             }
         }
         {
@@ -255,7 +308,7 @@ impl Client {
         // connections. Keep the connections to other addresses, which may all lead to one server and resolve in a changing
         // order.
         for peer in tried.lock().iter().take_while(|peer| **peer != link.peer) {
-            self.links.lock().iter().filter(|old| old.peer == *peer).for_each(|old| old.leave());
+            self.leave_links(|old| old.peer == *peer);
         }
         Ok(link)
     }
@@ -266,7 +319,7 @@ impl Client {
         let used: Vec<i32> =
             self.links.lock().iter().filter(|link| link.takes_calls()).filter_map(|link| link.process).collect();
         host.sessions.admit(&link, &used, self.config.connections).await?;
-        store::open(self, &link).await?;
+        self.store.open(&link).await?;
         Ok(link)
     }
 
@@ -317,10 +370,7 @@ impl Client {
         let host = self.hosts.current().ok_or_else(|| kvdb_net::invalid("there are no endpoints"))?;
         let ask = |route| async move {
             let link = self.log_in(&host.address, route).await?;
-            let failed = |source| error(Kind::Read, source);
-            let rows =
-                link.client.query_typed("SELECT current_setting('server_version')", &[]).await.map_err(failed)?;
-            rows.first().ok_or_else(unexpected)?.try_get(0).map_err(failed)
+            column(&link.row("SELECT current_setting('server_version')", &[]).await?, "current_setting")
         };
         socket::reach(&host.address, &self.lookups, self.config.dial_timeout, ask).await
     }
@@ -348,22 +398,12 @@ impl Client {
     }
 }
 
-/// Returns whether the store has yet to be created, which is only possible with `create=on-write`.
-pub(crate) async fn is_missing(client: &Arc<Client>) -> Result<bool> {
-    if client.config.create != Create::OnWrite || client.store.level() > 0 {
-        return Ok(false);
-    }
-    let link = client.link().await?;
-    if client.store.level() == 0 {
-        let inspecting = Arc::clone(client);
-        let found = tokio::spawn(async move { link.promptly(store::inspect(&inspecting, &link)).await });
-        client.store.record(&found.await.map_err(|_| Gate::closed_error())??);
-    }
-    Ok(client.store.level() == 0)
-}
-
 async fn ask_on(link: Arc<Link>, call: Call) -> Result<Vec<ReplyRow>> {
     // Replies are read in a task, because a caller that stops polling would delay all later replies.
-    let reply = tokio::spawn(async move { link.call(call).await });
-    reply.await.map_err(|_| Gate::closed_error())?.map_err(|source| error(Kind::Read, source))
+    in_task(async move { link.call(call).await }).await
+}
+
+/// Runs `work` in its own task, so that it continues even if the caller stops polling.
+async fn in_task<T: Send + 'static>(work: impl Future<Output = Result<T>> + Send + 'static) -> Result<T> {
+    tokio::spawn(work).await.map_err(|_| Gate::closed_error())?
 }

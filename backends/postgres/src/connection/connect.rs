@@ -16,7 +16,7 @@ use kvdb_core::{Error, Result, Retry};
 use kvdb_net::{Candidate, Lookups};
 use tokio::time::{Instant, sleep};
 
-use crate::connection::state::{Client, Host};
+use crate::connection::client::{Client, Host};
 
 /// The next host is dialled, too, if the earlier ones have not accepted a login within this time.
 pub(crate) const NEXT_HOST: Duration = Duration::from_millis(500);
@@ -39,8 +39,8 @@ impl SlowLookups for Lookups {
     }
 }
 
-/// What an attempt waits for besides its pending dials. [`Attempt::state`] derives it from the hosts' results.
-enum State {
+/// What an attempt waits for besides its pending dials. [`Attempt::phase`] derives it from the hosts' results.
+enum Phase {
     /// Some hosts haven't been dialled yet. The next one is due after [`NEXT_HOST`].
     Starting,
     /// Some hosts haven't failed in this round. The others are due for a redial after [`REDIAL_PAUSE`].
@@ -115,7 +115,8 @@ impl<'a, T, L: SlowLookups, D: Fn(&'a Host) -> F, F: Future<Output = Result<T>>>
                     self.begin_second_round_if_due()?;
                 }
                 Event::NextHostDue => self.dial_next_host(),
-                Event::RedialDue => self.redial_if_lookups_are_slow()?,
+                Event::RedialDue if self.lookups.were_slow_since(self.began) => self.redial()?,
+                Event::RedialDue => {}
                 Event::GivenUp => {
                     return Err(self.error.unwrap_or_else(|| kvdb_net::invalid("there are no endpoints")));
                 }
@@ -123,15 +124,15 @@ impl<'a, T, L: SlowLookups, D: Fn(&'a Host) -> F, F: Future<Output = Result<T>>>
         }
     }
 
-    fn state(&self) -> State {
+    fn phase(&self) -> Phase {
         if self.untried.len() > 0 {
-            State::Starting
+            Phase::Starting
         } else if self.awaited.is_empty() {
-            State::Ending
+            Phase::Ending
         } else if self.is_rejected() {
-            State::Rejected
+            Phase::Rejected
         } else {
-            State::Redialling
+            Phase::Redialling
         }
     }
 
@@ -139,9 +140,9 @@ impl<'a, T, L: SlowLookups, D: Fn(&'a Host) -> F, F: Future<Output = Result<T>>>
         self.error.as_ref().is_some_and(|error| error.retry() == Retry::Never)
     }
 
-    /// Waits until a dial ends, or the current state's timer does. Each event restarts the timer.
+    /// Waits until a dial ends, or the current phase's timer does. Each event restarts the timer.
     async fn next_event(&mut self) -> Event<'a, T> {
-        let timer = timer(self.state(), self.lookups, self.pending.len());
+        let timer = timer(self.phase(), self.lookups, self.pending.len());
         tokio::select! {
             biased;
             ended = self.pending.next() => match ended {
@@ -172,10 +173,6 @@ impl<'a, T, L: SlowLookups, D: Fn(&'a Host) -> F, F: Future<Output = Result<T>>>
         Ok(())
     }
 
-    fn redial_if_lookups_are_slow(&mut self) -> Result<()> {
-        if self.lookups.were_slow_since(self.began) { self.redial() } else { Ok(()) }
-    }
-
     fn begin_second_round_if_due(&mut self) -> Result<()> {
         if self.is_first_round && self.awaited.is_empty() && !self.pending.is_empty() && !self.is_rejected() {
             self.is_first_round = false;
@@ -203,28 +200,28 @@ impl<'a, T, L: SlowLookups, D: Fn(&'a Host) -> F, F: Future<Output = Result<T>>>
         candidate.server.health.replied();
         if self.client.hosts.current().is_some_and(|current| !Arc::ptr_eq(current, candidate.server)) {
             // The old server may come back before it knows that it was replaced.
-            self.client.links.lock().iter().for_each(|link| link.leave());
+            self.client.leave_links(|_| true);
         }
         candidate.choose();
     }
 }
 
 /// Returns the event that follows if none of the `pending` dials ends first.
-async fn timer<'a, T>(state: State, lookups: &impl SlowLookups, pending: usize) -> Event<'a, T> {
-    match state {
-        State::Starting => {
+async fn timer<'a, T>(phase: Phase, lookups: &impl SlowLookups, pending: usize) -> Event<'a, T> {
+    match phase {
+        Phase::Starting => {
             sleep(NEXT_HOST).await;
             Event::NextHostDue
         }
-        State::Redialling => {
+        Phase::Redialling => {
             sleep(REDIAL_PAUSE).await;
             Event::RedialDue
         }
-        State::Rejected => {
+        Phase::Rejected => {
             lookups.until_stuck(pending).await;
             Event::GivenUp
         }
-        State::Ending => tokio::select! {
+        Phase::Ending => tokio::select! {
             () = lookups.until_stuck(pending) => Event::GivenUp,
             () = grace_period(lookups) => Event::GivenUp,
         },

@@ -8,8 +8,8 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use crate::config::PostgresConfig;
+use crate::connection::client::Client;
 use crate::connection::connect::SlowLookups;
-use crate::connection::state::Client;
 
 const DIAL_TIMEOUT: u64 = 5_000;
 

@@ -6,24 +6,24 @@ use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use futures_util::{FutureExt as _, Stream, StreamExt};
-use kvdb_core::{Error, ErrorKind, Result, Retry};
-use kvdb_net::{Call as Kind, Connection};
+use kvdb_core::{Error, ErrorKind, Result};
+use kvdb_net::Connection;
 use parking_lot::Mutex;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep};
 use tokio_postgres::error::SqlState;
 use tokio_postgres::types::{FromSql, ToSql, Type};
-use tokio_postgres::{AsyncMessage, Config, NoTls, Row, RowStream, Statement, config};
+use tokio_postgres::{AsyncMessage, Config, Row, RowStream, Statement};
 
 use crate::call::{Call, ReplyRow, StatementId};
 use crate::connection::signal::Signal;
-use crate::connection::tls::{AsIs, Tls, Transport};
-use crate::error::{NoResult, error, unexpected};
+use crate::connection::tls::{Tls, Transport};
+use crate::error::{NoResult, read_error, unexpected};
 
 /// A connection gets no new calls if a reply is missing for this long.
 pub(crate) const SILENT: Duration = Duration::from_secs(3);
@@ -35,9 +35,9 @@ const NOTIFY: &str = "SELECT set_config('synchronous_commit', 'off', true), pg_n
 /// A *direct* connection has its own server session, and pipelines its calls. A connection through a pooler runs one call at
 /// a time, because Supavisor up to 2.9 returns the session to its pool at the first ReadyForQuery and drops later replies.
 ///
-/// An unread reply blocks all later replies, so every call runs in its own task (see [`crate::connection::state::Client::ask`]).
+/// An unread reply blocks all later replies, so every call runs in its own task (see [`crate::connection::client::Client::ask`]).
 #[derive(derive_more::Debug)]
-#[debug("Link {{ waiting: {waiting:?}, .. }}")]
+#[debug("Link {{ waiting: {}, .. }}", self.waiting())]
 pub(crate) struct Link {
     pub(crate) client: tokio_postgres::Client,
     pub(crate) schema: Arc<str>,
@@ -59,19 +59,21 @@ pub(crate) struct Link {
     pub(crate) sees_subscription_ids: bool,
     /// Serializes the calls on a connection that is not direct.
     turn: tokio::sync::Semaphore,
-    /// See [`crate::connection::state::Client::link_for_writes`].
+    /// See [`crate::connection::client::Client::link_for_writes`].
     pub(crate) takes_writes: AtomicBool,
     /// Set once the connection must get no new calls, for example after a failover.
     is_left: AtomicBool,
     parsed: Mutex<HashMap<StatementId, Parsed>>,
     driver: AbortHandle,
-    start: Instant,
+    activity: Mutex<Activity>,
+}
+
+struct Activity {
     /// The number of calls without a reply yet.
-    waiting: AtomicUsize,
-    /// When the last reply arrived, in milliseconds after `start`.
-    last_reply: AtomicU64,
-    /// When the number of waiting calls last rose from zero.
-    first_call: AtomicU64,
+    waiting: usize,
+    last_reply: Instant,
+    /// When `waiting` last rose from zero.
+    first_call: Instant,
 }
 
 impl Link {
@@ -79,22 +81,12 @@ impl Link {
     pub(crate) async fn open(
         stream: Connection,
         tls: Option<Tls>,
-        mut login: Config,
+        login: Config,
         schema: &str,
         signal: &Arc<Signal>,
     ) -> Result<Self, tokio_postgres::Error> {
-        let stream = Transport { io: stream, binding: None };
-        let (client, driver) = match tls {
-            None => {
-                login.ssl_mode(config::SslMode::Disable);
-                let (client, connection) = login.connect_raw(stream, NoTls).await?;
-                (client, drive(connection, signal))
-            }
-            Some(tls) => {
-                let (client, connection) = login.connect_raw(stream, tls).await?;
-                (client, drive(connection, signal))
-            }
-        };
+        let (client, connection) = login.connect_raw(Transport { io: stream, binding: None }, tls).await?;
+        let driver = tokio::spawn(drive(connection, Arc::clone(signal))).abort_handle();
         let process = process(&client).await;
         Ok(Self {
             client,
@@ -112,10 +104,7 @@ impl Link {
             is_left: AtomicBool::new(false),
             parsed: Mutex::default(),
             driver,
-            start: Instant::now(),
-            waiting: AtomicUsize::new(0),
-            last_reply: AtomicU64::new(0),
-            first_call: AtomicU64::new(0),
+            activity: Mutex::new(Activity { waiting: 0, last_reply: Instant::now(), first_call: Instant::now() }),
         })
     }
 
@@ -157,7 +146,8 @@ impl Link {
         &self,
         rows: impl Stream<Item = Result<T, tokio_postgres::Error>>,
     ) -> Result<Vec<T>, tokio_postgres::Error> {
-        let (mut rows, mut all) = (pin!(rows), Vec::new());
+        let mut rows = pin!(rows);
+        let mut all = Vec::new();
         while let Some(row) = rows.next().await {
             match row {
                 Ok(row) => all.push(row),
@@ -168,7 +158,7 @@ impl Link {
                     return Err(error);
                 }
             }
-            self.last_reply.store(self.now(), Relaxed);
+            self.activity.lock().last_reply = Instant::now();
         }
         Ok(all)
     }
@@ -176,12 +166,12 @@ impl Link {
     /// Runs a query that returns one row.
     pub(crate) async fn row(&self, sql: &str, arguments: &[(&(dyn ToSql + Sync), Type)]) -> Result<Row> {
         let rows = self.isolated(self.client.query_typed_raw(sql, arguments.to_vec())).await;
-        rows.map_err(|source| error(Kind::Read, source))?.pop().ok_or_else(unexpected)
+        rows.map_err(read_error)?.pop().ok_or_else(unexpected)
     }
 
     /// Runs an idempotent statement.
     pub(crate) async fn execute(&self, sql: &str) -> Result<()> {
-        self.isolated(self.client.simple_query_raw(sql)).await.map(drop).map_err(|source| error(Kind::Read, source))
+        self.isolated(self.client.simple_query_raw(sql)).await.map(drop).map_err(read_error)
     }
 
     /// Awaits idempotent `work`. If the connection falls silent first, stops using it and returns `Unavailable`.
@@ -190,19 +180,15 @@ impl Link {
             done = work => done,
             () = self.falls_silent() => {
                 self.leave();
-                Err(Error::new(ErrorKind::Unavailable, "PostgreSQL does not reply").with_retry(Retry::Safe))
+                Err(Error::new(ErrorKind::Unavailable, "PostgreSQL does not reply"))
             }
         }
     }
 
-    fn now(&self) -> u64 {
-        u64::try_from(self.start.elapsed().as_millis()).unwrap_or(u64::MAX)
-    }
-
-    /// Calls a function of the store.
-    pub(crate) async fn call(&self, call: Call) -> Result<Vec<ReplyRow>, NoResult> {
+    /// Calls a function of the store that is safe to repeat.
+    pub(crate) async fn call(&self, call: Call) -> Result<Vec<ReplyRow>> {
         self.parse(&call).await;
-        self.run(call).await
+        self.run(call).await.map_err(read_error)
     }
 
     /// Calls a function of the store. On a direct connection, the call is sent when the future is first polled.
@@ -266,10 +252,9 @@ impl Link {
 
     /// Notifies all watching clients. This runs in a separate transaction that does not wait for the disk, because a
     /// notification holds a server-wide lock until it commits, which blocks other applications' notifications.
-    pub(crate) async fn notify(&self, payload: String) -> Result<(), NoResult> {
+    pub(crate) async fn notify(&self, payload: String) -> Result<()> {
         let arguments: [(&(dyn ToSql + Sync), Type); 2] = [(&&*self.schema, Type::TEXT), (&payload, Type::TEXT)];
-        self.isolated(self.client.query_typed_raw(NOTIFY, arguments)).await?;
-        Ok(())
+        self.isolated(self.client.query_typed_raw(NOTIFY, arguments)).await.map(drop).map_err(read_error)
     }
 
     /// Like [`Link::notify`], but does not wait for the reply. A direct connection sends it immediately, after the earlier
@@ -285,28 +270,23 @@ impl Link {
     }
 
     /// Starts or stops the notifications on this connection.
-    pub(crate) async fn listen(&self, on: bool) -> Result<(), NoResult> {
-        let sql = format!("{} \"{}\"", if on { "LISTEN" } else { "UNLISTEN" }, self.schema);
-        self.isolated(self.client.simple_query_raw(&sql)).await?;
-        self.run(Call::new(if on { "watch" } else { "unwatch" })).await.map(drop)
+    pub(crate) async fn listen(&self, on: bool) -> Result<()> {
+        self.execute(&format!("{} \"{}\"", if on { "LISTEN" } else { "UNLISTEN" }, self.schema)).await?;
+        self.run(Call::new(if on { "watch" } else { "unwatch" })).await.map(drop).map_err(read_error)
     }
 
     pub(crate) fn waiting(&self) -> usize {
-        self.waiting.load(Relaxed)
+        self.activity.lock().waiting
     }
 
     /// Returns how long calls have been waiting without any reply, or zero if no call is waiting.
     pub(crate) fn silence(&self) -> Duration {
-        match self.waiting() {
-            0 => Duration::ZERO,
-            _ => {
-                self.since_reply().min(Duration::from_millis(self.now().saturating_sub(self.first_call.load(Relaxed))))
-            }
-        }
+        let activity = self.activity.lock();
+        if activity.waiting == 0 { Duration::ZERO } else { activity.last_reply.max(activity.first_call).elapsed() }
     }
 
     pub(crate) fn since_reply(&self) -> Duration {
-        Duration::from_millis(self.now().saturating_sub(self.last_reply.load(Relaxed)))
+        self.activity.lock().last_reply.elapsed()
     }
 
     /// Waits until calls have gone without a reply for `SILENT`.
@@ -317,10 +297,7 @@ impl Link {
     }
 
     pub(crate) fn idle(&self) -> Duration {
-        match self.waiting() {
-            0 => self.since_reply(),
-            _ => Duration::ZERO,
-        }
+        if self.waiting() == 0 { self.since_reply() } else { Duration::ZERO }
     }
 
     pub(crate) fn is_closed(&self) -> bool {
@@ -346,7 +323,7 @@ impl Link {
 
 /// Reads a column of [`Link::row`].
 pub(crate) fn column<'a, T: FromSql<'a>>(row: &'a Row, name: &str) -> Result<T> {
-    row.try_get(name).map_err(|source| error(Kind::Read, source))
+    row.try_get(name).map_err(read_error)
 }
 
 /// The state of a function's prepared statement on one connection.
@@ -363,7 +340,7 @@ async fn process(client: &tokio_postgres::Client) -> Option<i32> {
     let (near, mut far) = tokio::io::duplex(64);
     // On a TLS connection, the cancel request first asks for TLS, and `S` accepts.
     far.write_all(b"S").await.ok()?;
-    client.cancel_token().cancel_query_raw(Transport { io: Box::new(near), binding: None }, AsIs).await.ok()?;
+    client.cancel_token().cancel_query_raw(Transport { io: Box::new(near), binding: None }, None::<Tls>).await.ok()?;
     let mut request = Vec::new();
     far.read_to_end(&mut request).await.ok()?;
     request.last_chunk::<8>()?.first_chunk().copied().map(i32::from_be_bytes)
@@ -379,10 +356,11 @@ struct Waiting<'a> {
 
 impl<'a> Waiting<'a> {
     fn new(link: &'a Link) -> Self {
-        if link.waiting() == 0 {
-            link.first_call.store(link.now(), Relaxed);
+        let mut activity = link.activity.lock();
+        if activity.waiting == 0 {
+            activity.first_call = Instant::now();
         }
-        link.waiting.fetch_add(1, Relaxed);
+        activity.waiting += 1;
         Self { link, is_sent: false, has_reply: false }
     }
 
@@ -392,7 +370,7 @@ impl<'a> Waiting<'a> {
     }
 
     fn replied(&mut self) {
-        self.link.last_reply.store(self.link.now(), Relaxed);
+        self.link.activity.lock().last_reply = Instant::now();
         self.has_reply = true;
     }
 }
@@ -404,22 +382,15 @@ impl Drop for Waiting<'_> {
             Self { is_sent: true, link, .. } if !link.is_direct => link.abort(),
             Self { link, .. } => link.leave(),
         }
-        self.link.waiting.fetch_sub(1, Relaxed);
+        self.link.activity.lock().waiting -= 1;
     }
 }
 
 /// Runs a connection until the client is dropped or the server ends it.
-fn drive<T>(mut connection: tokio_postgres::Connection<Transport, T>, signal: &Arc<Signal>) -> AbortHandle
-where
-    T: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-{
-    let signal = Arc::clone(signal);
-    let driver = tokio::spawn(async move {
-        while let Some(Ok(message)) = poll_fn(|context| connection.poll_message(context)).await {
-            if let AsyncMessage::Notification(notification) = message {
-                signal.notified(notification.payload());
-            }
+async fn drive(mut connection: tokio_postgres::Connection<Transport, Transport>, signal: Arc<Signal>) {
+    while let Some(Ok(message)) = poll_fn(|context| connection.poll_message(context)).await {
+        if let AsyncMessage::Notification(notification) = message {
+            signal.notified(notification.payload());
         }
-    });
-    driver.abort_handle()
+    }
 }

@@ -8,11 +8,11 @@ use std::sync::{Arc, Once};
 use kvdb_core::{Error, ErrorKind, Result, Secret};
 use kvdb_net::{Credential, invalid, tls_problem};
 use rustls::ClientConfig;
+use tokio_postgres::config;
 use tokio_postgres::error::DbError;
 
 use crate::config::address::Address;
-use crate::config::passfile;
-use crate::config::{ChannelBinding, PostgresConfig, SslMode, TlsVersion};
+use crate::config::{ChannelBinding, PostgresConfig, SslMode, TlsVersion, passfile};
 use crate::connection::link::Link;
 use crate::connection::signal::Signal;
 use crate::connection::socket::Route;
@@ -40,8 +40,6 @@ struct Failed {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Cause {
-    /// The socket could not be opened.
-    Unreachable,
     Handshake,
     /// No rule of pg_hba.conf allows this kind of connection.
     Rules,
@@ -148,28 +146,28 @@ impl Login {
         password: &Secret,
         tls: Option<&(Arc<ClientConfig>, SslMode)>,
     ) -> Result<Link, Failed> {
-        let unreachable = |error| Failed { error, had_tls: false, cause: Cause::Unreachable };
+        let unreachable = |error| Failed { error, had_tls: false, cause: Cause::Other };
         let began = Arc::new(AtomicBool::new(false));
         let mut login = self.config.login(password);
-        let options = self.config.options.as_deref().filter(|options| !options.is_empty());
-        if let Some(options) = options {
-            login.options(options);
-        }
+        let has_options = login.get_options().is_some();
+        login.ssl_mode(match tls {
+            None => config::SslMode::Disable,
+            Some((_, SslMode::Allow | SslMode::Prefer)) => config::SslMode::Prefer,
+            Some(_) => config::SslMode::Require,
+        });
         let tls = match tls {
-            Some((config, mode)) => {
-                use tokio_postgres::config::SslMode::{Prefer, Require};
-                login.ssl_mode(if matches!(mode, SslMode::Allow | SslMode::Prefer) { Prefer } else { Require });
+            Some((config, _)) => {
                 let name = self.config.server_name(server).map_err(unreachable)?;
                 let needs_1_3 = self.config.ssl_min_protocol_version == TlsVersion::Tls13;
                 Some(Tls { config: Arc::clone(config), name, needs_1_3, began: Arc::clone(&began) })
             }
             None => None,
         };
-        let stream = route.open(&self.config.tcp_keepalives()).await.map_err(unreachable)?;
+        let stream = route.open(&self.config).await.map_err(unreachable)?;
         Link::open(stream, tls, login, &self.config.schema, &self.signal).await.map_err(|source| Failed {
             had_tls: began.load(Relaxed),
             cause: cause(&source),
-            error: login_error(source, options.is_some()),
+            error: login_error(source, has_options),
         })
     }
 }

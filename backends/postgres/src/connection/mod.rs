@@ -1,10 +1,9 @@
-//! A handle's connections: finding the primary, logging in, and the state that calls share.
+//! A handle's connections: finding the primary, logging in, and opening the store.
 
 pub(crate) mod client;
 mod connect;
 #[cfg(test)]
 mod connect_tests;
-pub(crate) mod expiry;
 pub(crate) mod link;
 mod login;
 mod primary;
@@ -13,7 +12,6 @@ pub(crate) mod schema;
 pub(crate) mod session;
 pub(crate) mod signal;
 mod socket;
-pub(crate) mod state;
 pub(crate) mod store;
 pub(crate) mod subscription;
 mod tls;

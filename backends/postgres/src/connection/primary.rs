@@ -15,16 +15,16 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use kvdb_core::{Error, ErrorKind, Result, Retry};
+use kvdb_core::{Error, ErrorKind, Result};
 use kvdb_net::Lookups;
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::config::address::Address;
+use crate::connection::client::Client;
 use crate::connection::link::{Link, column};
 use crate::connection::socket::{self, Route, within_dial};
-use crate::connection::state::Client;
 
 /// A new connection waits for the other servers' answers for a fifth of `dial_timeout`, but no longer than this.
 const LONGEST_GRACE: Duration = Duration::from_secs(4);
@@ -182,7 +182,7 @@ pub(crate) async fn check(client: &Arc<Client>, host: &Address, link: &Link) -> 
     let mut known = client.primaries.known.lock();
     known.judge(client, &own, &survey)?;
     if known.chosen.replace(own.identity) != Some(own.identity) {
-        leave_links(client);
+        client.leave_links(|_| true);
     }
     known.repeating = JoinSet::new();
     if survey.may_find_a_successor(&own) {
@@ -230,14 +230,10 @@ impl Known {
             (None, None) => return Ok(()),
         };
         if self.chosen.take_if(|chosen| *chosen == own.identity).is_some() {
-            leave_links(client);
+            client.leave_links(|_| true);
         }
         Err(error)
     }
-}
-
-fn leave_links(client: &Client) {
-    client.links.lock().iter().for_each(|link| link.leave());
 }
 
 fn replaced(own: &Answer, successor: &Answer) -> Error {
@@ -247,7 +243,7 @@ fn replaced(own: &Answer, successor: &Answer) -> Error {
         own.name(),
         successor.name()
     );
-    Error::new(ErrorKind::Unavailable, message).with_retry(Retry::Safe)
+    Error::new(ErrorKind::Unavailable, message)
 }
 
 fn two_stores(client: &Client, own: &Answer, rival: &Answer) -> Error {
@@ -257,11 +253,8 @@ fn two_stores(client: &Client, own: &Answer, rival: &Answer) -> Error {
         own.name(),
         rival.name()
     );
-    if client.maintained.load(Relaxed) {
-        Error::new(ErrorKind::Unavailable, message).with_retry(Retry::Safe)
-    } else {
-        Error::new(ErrorKind::InvalidConfig, message)
-    }
+    let kind = if client.maintained.load(Relaxed) { ErrorKind::Unavailable } else { ErrorKind::InvalidConfig };
+    Error::new(kind, message)
 }
 
 /// Asks every server except `own`, for at most `limit`.

@@ -48,6 +48,7 @@ pub(crate) const READ_ONLY_LEVEL: usize = 1;
 const VERSION: i32 = 1;
 
 /// What a schema contains.
+#[derive(Default)]
 pub(crate) struct Found {
     /// It is 0 if there is no store.
     pub(crate) level: usize,
@@ -120,14 +121,7 @@ pub(crate) async fn inspect(link: &Link) -> Result<Found> {
         return Err(Error::new(ErrorKind::Unavailable, message));
     }
     let level = usize::try_from(column::<i32>(&row, "level")?).unwrap_or_default();
-    let mut found = Found {
-        level,
-        is_owner: column(&row, "is_owner")?,
-        other: column(&row, "other")?,
-        epoch: None,
-        created: None,
-        is_written_here: false,
-    };
+    let found = Found { level, is_owner: column(&row, "is_owner")?, other: column(&row, "other")?, ..Found::default() };
     if level == 0 {
         return Ok(found);
     }
@@ -144,10 +138,12 @@ pub(crate) async fn inspect(link: &Link) -> Result<Found> {
             "the store in schema `{schema}` has version {version}, and this program knows {VERSION}: update the program"
         )));
     }
-    found.epoch = column(&hello, "store")?;
-    found.created = column(&hello, "created")?;
-    found.is_written_here = column(&hello, "is_written_here")?;
-    Ok(found)
+    Ok(Found {
+        epoch: column(&hello, "store")?,
+        created: column(&hello, "created")?,
+        is_written_here: column(&hello, "is_written_here")?,
+        ..found
+    })
 }
 
 /// The error for a store that is missing and may not be created.
@@ -172,8 +168,12 @@ pub(crate) fn not_migrated(schema: &str, level: usize) -> Error {
     Error::new(ErrorKind::ReadOnly, message)
 }
 
-/// Creates a missing store.
-pub(crate) async fn create(link: &Link) -> Result<Found> {
+/// Creates a missing store, or migrates an old one.
+pub(crate) async fn provide(link: &Link, found: Found) -> Result<Found> {
+    if found.level > 0 { migrate(link, found).await } else { create(link).await }
+}
+
+async fn create(link: &Link) -> Result<Found> {
     warn_of_publications(link).await?;
     if let Err(error) = run_steps(link, 0).await {
         // A single-transaction restore hides its schema until it commits. The steps wait for that commit, and then collide
@@ -188,7 +188,7 @@ pub(crate) async fn create(link: &Link) -> Result<Found> {
 }
 
 /// Migrates an old store if the role owns it. A store that cannot be migrated now keeps its level.
-pub(crate) async fn migrate(link: &Link, found: Found) -> Result<Found> {
+async fn migrate(link: &Link, found: Found) -> Result<Found> {
     if found.level >= LEVEL || !found.is_owner {
         return Ok(found);
     }
@@ -237,10 +237,8 @@ async fn run_steps(link: &Link, lowest_level: usize) -> Result<()> {
 async fn warn_of_publications(link: &Link) -> Result<()> {
     let schema = &link.schema;
     // A rejected statement closes a pooled connection, so the privilege is checked first.
-    if !column(
-        &link.row("SELECT has_table_privilege('pg_publication', 'SELECT') AS is_visible", &[]).await?,
-        "is_visible",
-    )? {
+    let privilege = link.row("SELECT has_table_privilege('pg_publication', 'SELECT') AS is_visible", &[]).await?;
+    if !column(&privilege, "is_visible")? {
         return Ok(());
     }
     // `pg_depend` has the schemas of a publication, and unlike `pg_publication_namespace`, it exists before PostgreSQL 15.

@@ -12,7 +12,7 @@
 
 use std::time::Duration;
 
-use kvdb_core::{Error, ErrorKind, Result, Retry};
+use kvdb_core::{Error, ErrorKind, Result};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 use tokio_postgres::types::Type;
@@ -79,9 +79,8 @@ impl Sessions {
                 Some(row) => {
                     *known = column(&row, "alive")?;
                     if usize::try_from(column::<i64>(&row, "counted")?).is_ok_and(|counted| counted >= most) {
-                        return Err(stalled(&format!(
-                            "all sessions that `connections={most}` allows wait on the server"
-                        )));
+                        let cause = format!("all sessions that `connections={most}` allows wait on the server");
+                        return Err(stalled(&cause));
                     }
                 }
             }
@@ -184,5 +183,5 @@ pub(crate) fn unless_hidden<T>(read: Result<T>) -> Result<Option<T>> {
 
 fn stalled(what: &str) -> Error {
     let advice = "look in pg_stat_activity for a lock, or for a replica of `synchronous_standby_names` that is away";
-    Error::new(ErrorKind::Unavailable, format!("{what}: {advice}")).with_retry(Retry::Safe)
+    Error::new(ErrorKind::Unavailable, format!("{what}: {advice}"))
 }

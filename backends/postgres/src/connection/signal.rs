@@ -11,11 +11,11 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use kvdb_core::{KeyRange, Op};
+use kvdb_core::KeyRange;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
-use crate::call::bounds;
+use crate::call::{Bounds, bigint, bounds};
 
 /// The most hashes in a notification. PostgreSQL limits its text to less than 8,000 bytes.
 const HASHES: usize = 800;
@@ -33,8 +33,7 @@ pub(crate) struct Signal {
 #[derive(Debug)]
 struct Watched {
     interest: Interest,
-    first: Vec<u8>,
-    until: Vec<u8>,
+    bounds: Bounds,
     /// The watch has no unread changes up to this revision. `None` while it needs to read, so that polls skip a stalled
     /// reader.
     read: Option<i64>,
@@ -45,8 +44,7 @@ struct Watched {
 #[derive(Debug)]
 pub(crate) struct Span {
     pub(crate) after: i64,
-    pub(crate) first: Vec<u8>,
-    pub(crate) until: Vec<u8>,
+    pub(crate) bounds: Bounds,
     pub(crate) watches: i64,
 }
 
@@ -57,10 +55,10 @@ pub(crate) struct Changed {
 }
 
 impl Changed {
-    /// Returns whether a watch at revision `read` can skip to `newest`. After a restore, `read` can be ahead of `newest`.
-    fn spares(&self, watch: &Watched, read: i64) -> bool {
-        let later = self.keys.range::<Vec<u8>, _>(&watch.first..);
-        read <= self.newest && later.take_while(|(key, _)| **key < watch.until).all(|(_, changed)| *changed <= read)
+    /// Returns whether a watch on `bounds` at revision `read` can skip to `newest`. After a restore, `read` can be ahead of `newest`.
+    fn spares(&self, bounds: &Bounds, read: i64) -> bool {
+        let later = self.keys.range::<Vec<u8>, _>(&bounds.first..);
+        read <= self.newest && later.take_while(|(key, _)| **key < bounds.until).all(|(_, changed)| *changed <= read)
     }
 }
 
@@ -104,13 +102,6 @@ impl Notification {
         Self { all: true, ..Self::default() }
     }
 
-    pub(crate) fn op(&mut self, op: &Op) {
-        match op {
-            Op::Put { key, .. } | Op::Delete { key, .. } => self.key(key.as_bytes()),
-            Op::DeleteRange { .. } => self.all = true,
-        }
-    }
-
     pub(crate) fn key(&mut self, key: &[u8]) {
         self.hashes.extend(hashes(key));
     }
@@ -134,8 +125,8 @@ impl Signal {
     pub(crate) fn register(self: &Arc<Self>, range: &KeyRange) -> Waker {
         let id = self.next.fetch_add(1, Relaxed);
         let notify = Arc::new(Notify::new());
-        let (first, until) = bounds(range);
-        let watch = Watched { interest: Interest::of(range), first, until, read: None, notify: Arc::clone(&notify) };
+        let watch =
+            Watched { interest: Interest::of(range), bounds: bounds(range), read: None, notify: Arc::clone(&notify) };
         self.watches.lock().insert(id, watch);
         self.registered.notify_one();
         Waker { id, notify, signal: Arc::clone(self) }
@@ -145,20 +136,18 @@ impl Signal {
     pub(crate) fn span(&self) -> Option<Span> {
         let watches = self.watches.lock();
         let waiting = || watches.values().filter(|watch| watch.read.is_some());
-        Some(Span {
-            after: waiting().filter_map(|watch| watch.read).min()?,
-            first: waiting().map(|watch| &watch.first).min()?.clone(),
-            until: waiting().map(|watch| &watch.until).max()?.clone(),
-            watches: i64::try_from(waiting().count()).unwrap_or(i64::MAX),
-        })
+        let after = waiting().filter_map(|watch| watch.read).min()?;
+        let first = waiting().map(|watch| &watch.bounds.first).min()?.clone();
+        let until = waiting().map(|watch| &watch.bounds.until).max()?.clone();
+        Some(Span { after, bounds: Bounds { first, until }, watches: bigint(waiting().count()) })
     }
 
     /// Applies the result of a poll. `None` wakes all watches that it covers.
     pub(crate) fn polled(&self, span: &Span, changed: Option<&Changed>) {
         for watch in self.watches.lock().values_mut() {
-            let is_covered = |read: &i64| span.after <= *read && span.first <= watch.first && watch.until <= span.until;
-            let Some(read) = watch.read.filter(is_covered) else { continue };
-            watch.read = changed.filter(|changed| changed.spares(watch, read)).map(|changed| changed.newest);
+            let is_covered = span.bounds.first <= watch.bounds.first && watch.bounds.until <= span.bounds.until;
+            let Some(read) = watch.read.filter(|read| is_covered && span.after <= *read) else { continue };
+            watch.read = changed.filter(|changed| changed.spares(&watch.bounds, read)).map(|changed| changed.newest);
             if watch.read.is_none() {
                 watch.notify.notify_one();
             }

@@ -10,36 +10,8 @@ use parking_lot::Mutex;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 
-use crate::config::Keepalives;
+use crate::config::PostgresConfig;
 use crate::config::address::Address;
-
-impl Keepalives {
-    fn apply(&self, socket: &SockRef<'_>) -> io::Result<()> {
-        #[cfg(any(target_os = "linux", target_os = "android"))]
-        if !self.user_timeout.is_zero() {
-            socket.set_tcp_user_timeout(Some(self.user_timeout))?;
-        }
-        if self.is_off {
-            return Ok(());
-        }
-        let mut probes = TcpKeepalive::new();
-        if cfg!(windows) {
-            // Windows sets both durations together, and socket2 passes a missing one as zero. These are the system's defaults:
-            // see <https://learn.microsoft.com/en-us/windows/win32/winsock/sio-keepalive-vals>.
-            probes = probes.with_time(Duration::from_hours(2)).with_interval(Duration::from_secs(1));
-        }
-        if !self.idle.is_zero() {
-            probes = probes.with_time(self.idle);
-        }
-        if !self.interval.is_zero() {
-            probes = probes.with_interval(self.interval);
-        }
-        if self.count != 0 {
-            probes = probes.with_retries(self.count);
-        }
-        socket.set_tcp_keepalive(&probes)
-    }
-}
 
 /// Where the connections of one login go. A login can take several attempts, and all of them go to the same IP address.
 pub(crate) enum Route {
@@ -56,21 +28,19 @@ pub(crate) enum Route {
 
 impl Route {
     /// Returns the next connection.
-    pub(crate) async fn open(&mut self, keepalives: &Keepalives) -> Result<Connection> {
+    pub(crate) async fn open(&mut self, config: &PostgresConfig) -> Result<Connection> {
         match self {
             Self::Unix(path) => unix(path).await.map_err(|error| {
                 let path = path.replace('\0', "@");
-                Error::new(
-                    ErrorKind::Unavailable,
-                    format!("the socket `{}` cannot be reached: {error}", path.escape_debug()),
-                )
+                let message = format!("the socket `{}` cannot be reached: {error}", path.escape_debug());
+                Error::new(ErrorKind::Unavailable, message)
             }),
             Self::Tcp { peer, unused, .. } => {
                 let stream = match unused.take() {
                     Some(stream) => stream,
                     None => TcpStream::connect(*peer).await.map_err(ConnectError::Io)?,
                 };
-                configure(&stream, keepalives)?;
+                configure(&stream, config)?;
                 Ok(Box::new(stream))
             }
         }
@@ -136,9 +106,9 @@ async fn unix(_path: &str) -> io::Result<Connection> {
     Err(io::ErrorKind::Unsupported.into())
 }
 
-fn configure(stream: &TcpStream, keepalives: &Keepalives) -> Result<()> {
+fn configure(stream: &TcpStream, config: &PostgresConfig) -> Result<()> {
     stream.set_nodelay(true).map_err(ConnectError::Io)?;
-    keepalives.apply(&SockRef::from(stream)).map_err(|error| match error.kind() {
+    set_keepalives(&SockRef::from(stream), config).map_err(|error| match error.kind() {
         io::ErrorKind::InvalidInput => {
             invalid("`keepalives_idle`, `keepalives_interval` or `keepalives_count` is too large for this system")
         }
@@ -146,12 +116,38 @@ fn configure(stream: &TcpStream, keepalives: &Keepalives) -> Result<()> {
     })
 }
 
+/// Applies the options `keepalives*` and `tcp_user_timeout`. A zero leaves the default of the operating system.
+fn set_keepalives(socket: &SockRef<'_>, config: &PostgresConfig) -> io::Result<()> {
+    #[cfg(any(target_os = "linux", target_os = "android"))]
+    if !config.tcp_user_timeout.is_zero() {
+        socket.set_tcp_user_timeout(Some(config.tcp_user_timeout))?;
+    }
+    if !config.keepalives {
+        return Ok(());
+    }
+    let mut keepalive = TcpKeepalive::new();
+    if cfg!(windows) {
+        // Windows sets both durations together, and socket2 passes a missing one as zero. These are the system's defaults:
+        // see <https://learn.microsoft.com/en-us/windows/win32/winsock/sio-keepalive-vals>.
+        keepalive = keepalive.with_time(Duration::from_hours(2)).with_interval(Duration::from_secs(1));
+    }
+    if !config.keepalives_idle.is_zero() {
+        keepalive = keepalive.with_time(config.keepalives_idle);
+    }
+    if !config.keepalives_interval.is_zero() {
+        keepalive = keepalive.with_interval(config.keepalives_interval);
+    }
+    if config.keepalives_count != 0 {
+        keepalive = keepalive.with_retries(config.keepalives_count);
+    }
+    socket.set_tcp_keepalive(&keepalive)
+}
+
 #[cfg(all(test, target_os = "linux"))]
 mod tests {
     use kvdb_core::Options;
 
     use super::*;
-    use crate::config::PostgresConfig;
 
     #[tokio::test]
     async fn the_options_reach_the_socket() {
@@ -159,7 +155,7 @@ mod tests {
         let connect = async |options: &[(&str, u32)]| {
             let config = PostgresConfig::read(&options.iter().copied().collect::<Options>()).unwrap();
             let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-            configure(&stream, &config.tcp_keepalives()).map(|()| stream)
+            configure(&stream, &config).map(|()| stream)
         };
         let all =
             [("keepalives_idle", 7), ("keepalives_interval", 8), ("keepalives_count", 3), ("tcp_user_timeout", 9000)];

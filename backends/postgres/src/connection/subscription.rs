@@ -3,14 +3,15 @@
 //! Logical replication copies neither the unlogged table `deadlines` nor the sequences. A client that expired leases on the
 //! copy would delete keys that are alive on the source, and any write makes the copy's revisions jump ahead of the source's.
 
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use kvdb_core::{Error, ErrorKind, Result};
+use kvdb_net::Attempts;
+use parking_lot::Mutex;
 
 use crate::connection::link::{Link, column};
 use crate::connection::schema;
 use crate::connection::session::unless_hidden;
-use crate::connection::state::{Client, Mode};
 use crate::error::NOTICE;
 
 const HOW_TO_MOVE: &str =
@@ -26,29 +27,62 @@ enum Coverage {
     Enabled,
 }
 
-/// Makes the handle passive if a subscription may still update the store. Returns whether it did.
-pub(crate) async fn detect(client: &Client, link: &Link) -> Result<bool> {
-    let subscription = &client.subscription;
-    let is_copy = match coverage(link).await? {
-        Coverage::None => false,
-        Coverage::Disabled => {
-            let is_writing = *subscription.mode.lock() == Mode::Writing;
-            !is_writing && !schema::inspect(link).await?.is_written_here
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Mode {
+    /// The handle maintains the store. It becomes `Passive` if it finds a subscription.
+    #[default]
+    Active,
+    /// The handle only reads. It becomes `Active` when the subscription ends, or when a client writes while it is disabled.
+    Passive,
+    /// The app has written, so only an enabled subscription makes the handle `Passive` again.
+    Writing,
+}
+
+/// What a handle knows about a logical subscription that updates its store.
+#[derive(Debug, Default)]
+pub(crate) struct Subscription {
+    mode: Mutex<Mode>,
+    has_warned: AtomicBool,
+    /// Lets concurrent first writes share one activation.
+    pub(crate) activating: Attempts,
+}
+
+impl Subscription {
+    pub(crate) fn mode(&self) -> Mode {
+        *self.mode.lock()
+    }
+
+    pub(crate) fn is_passive(&self) -> bool {
+        self.mode() == Mode::Passive
+    }
+
+    pub(crate) fn change(&self, from: Mode, to: Mode) {
+        let mut mode = self.mode.lock();
+        if *mode == from {
+            *mode = to;
         }
-        Coverage::Enabled => true,
-    };
-    if !is_copy {
-        return Ok(false);
     }
-    *subscription.mode.lock() = Mode::Passive;
-    if !subscription.has_warned.swap(true, Relaxed) {
-        tracing::warn!(
-            target: NOTICE,
-            "a logical subscription covers the store in schema `{}`, so leases don't expire here. {HOW_TO_MOVE}",
-            link.schema
-        );
+
+    /// Makes the handle passive if a subscription may still update the store. Returns whether it did.
+    pub(crate) async fn detect(&self, link: &Link) -> Result<bool> {
+        let is_copy = match coverage(link).await? {
+            Coverage::None => false,
+            Coverage::Disabled => self.mode() != Mode::Writing && !schema::inspect(link).await?.is_written_here,
+            Coverage::Enabled => true,
+        };
+        if !is_copy {
+            return Ok(false);
+        }
+        *self.mode.lock() = Mode::Passive;
+        if !self.has_warned.swap(true, Relaxed) {
+            tracing::warn!(
+                target: NOTICE,
+                "a logical subscription covers the store in schema `{}`, so leases don't expire here. {HOW_TO_MOVE}",
+                link.schema
+            );
+        }
+        Ok(true)
     }
-    Ok(true)
 }
 
 /// Fails with `ReadOnly` if an enabled subscription covers the store.

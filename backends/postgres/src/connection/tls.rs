@@ -1,6 +1,5 @@
 //! Adapts rustls to tokio-postgres.
 
-use std::future::{Future, Ready, ready};
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -26,16 +25,18 @@ pub(crate) struct Tls {
     pub(crate) began: Arc<AtomicBool>,
 }
 
-impl TlsConnect<Transport> for Tls {
+/// `None` returns the stream unchanged.
+impl TlsConnect<Transport> for Option<Tls> {
     type Stream = Transport;
     type Error = io::Error;
     type Future = Pin<Box<dyn Future<Output = io::Result<Transport>> + Send>>;
 
     fn connect(self, stream: Transport) -> Self::Future {
-        self.began.store(true, Relaxed);
+        let Some(tls) = self else { return Box::pin(async { Ok(stream) }) };
+        tls.began.store(true, Relaxed);
         Box::pin(async move {
-            let stream = TlsConnector::from(self.config).connect(self.name, stream).await?;
-            if self.needs_1_3 && stream.get_ref().1.protocol_version() == Some(ProtocolVersion::TLSv1_2) {
+            let stream = TlsConnector::from(tls.config).connect(tls.name, stream).await?;
+            if tls.needs_1_3 && stream.get_ref().1.protocol_version() == Some(ProtocolVersion::TLSv1_2) {
                 return Err(io::Error::other(TOO_OLD));
             }
             let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
@@ -93,19 +94,6 @@ fn binding(certificate: &[u8]) -> Option<Vec<u8>> {
         [0x2b, 0x65, ..] | [0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 1, 10] => return None,
         _ => Sha256::digest(certificate).to_vec(),
     })
-}
-
-/// A TLS connector that returns the stream unchanged.
-pub(crate) struct AsIs;
-
-impl TlsConnect<Transport> for AsIs {
-    type Stream = Transport;
-    type Error = io::Error;
-    type Future = Ready<io::Result<Transport>>;
-
-    fn connect(self, stream: Transport) -> Self::Future {
-        ready(Ok(stream))
-    }
 }
 
 /// The object identifier of a certificate's signature algorithm.

@@ -12,10 +12,10 @@ use kvdb_net::{Call as Kind, Grouped, Grouping, SharedError};
 use tokio::sync::oneshot;
 
 use crate::call::{Call, ReplyRow};
+use crate::connection::client::Client;
 use crate::connection::link::{Link, SILENT};
 use crate::connection::session;
 use crate::connection::signal::Notification;
-use crate::connection::state::Client;
 use crate::error::error;
 
 /// One group waits for the disk while the next one is evaluated.
@@ -25,10 +25,16 @@ const GROUPING: Grouping = Grouping { calls: 64, bytes: 4 << 20, groups: 2 };
 /// connection can look lost.
 const SMALL: usize = 64 << 10;
 
+/// A call that changes keys.
+pub(crate) struct Write {
+    pub(crate) call: Call,
+    /// The size of all keys and values.
+    pub(crate) bytes: usize,
+    pub(crate) notification: Notification,
+}
+
 struct Job {
-    call: Call,
-    bytes: usize,
-    notification: Notification,
+    write: Write,
     done: oneshot::Sender<Result<Vec<ReplyRow>>>,
     /// Set by the sender before it sends, or by the caller when it cancels. The side that sets it first wins.
     taken: Arc<AtomicBool>,
@@ -51,10 +57,11 @@ impl Writer {
     ///
     /// # Cancel safety
     /// Dropping the future does not cancel a write that has been sent.
-    pub(crate) async fn write(&self, call: Call, bytes: usize, notification: Notification) -> Result<Vec<ReplyRow>> {
+    pub(crate) async fn write(&self, write: Write) -> Result<Vec<ReplyRow>> {
         let (done, reply) = oneshot::channel();
         let taken = Arc::new(AtomicBool::new(false));
-        self.groups.add(Job { call, bytes, notification, done, taken: Arc::clone(&taken) }, bytes)?;
+        let bytes = write.bytes;
+        self.groups.add(Job { write, done, taken: Arc::clone(&taken) }, bytes)?;
         let cancelled = async {
             let error = self.client.lookups.until_late(1).await;
             (!self.client.is_connected() && !taken.swap(true, Relaxed)).then_some(error)
@@ -90,7 +97,7 @@ async fn send(client: Arc<Client>, mut jobs: Vec<Job>) {
     if jobs.is_empty() {
         return;
     }
-    let is_small = jobs.iter().map(|job| job.bytes).sum::<usize>() <= SMALL;
+    let is_small = jobs.iter().map(|job| job.write.bytes).sum::<usize>() <= SMALL;
     let exchange = Box::pin(exchange(Arc::clone(&client), Arc::clone(&link), jobs));
     if let Either::Right(((), exchange)) = select(exchange, pin!(client.loses(&link))).await {
         tokio::spawn(exchange);
@@ -116,19 +123,18 @@ async fn exchange(client: Arc<Client>, link: Arc<Link>, jobs: Vec<Job>) {
     // This needs a direct connection: behind a pooler, a later `publish` could reach another server than the write.
     let alone = jobs.len() == 1 && link.is_direct;
     let mut notification = Notification::default();
-    let mut calls: Vec<Call> = Vec::with_capacity(jobs.len());
+    let mut calls = Vec::with_capacity(jobs.len());
     let mut waiting = Vec::with_capacity(jobs.len());
     for job in jobs {
-        notification.add(job.notification);
-        let call = job.call.alone(alone);
+        notification.add(job.write.notification);
+        let call = job.write.call.alone(alone);
         link.parse(&call).await;
-        calls.push(call);
+        // A call is sent when it is first polled.
+        calls.push(Box::pin(maybe_done(link.run(call))));
         waiting.push(job.done);
     }
     let publish = Call::new("publish");
     link.parse(&publish).await;
-    // A call is sent when it is first polled.
-    let mut calls: Vec<_> = calls.into_iter().map(|call| Box::pin(maybe_done(link.run(call)))).collect();
     if link.is_direct {
         for call in &mut calls {
             let _ = poll!(call);
@@ -169,15 +175,13 @@ async fn exchange(client: Arc<Client>, link: Arc<Link>, jobs: Vec<Job>) {
     if is_watched && !watched && link.is_direct {
         notify();
     }
-    let (mut lost, mut life) = (None, None);
+    let mut flushed = Ok(Vec::new());
     if !is_on_disk {
         published.as_mut().await;
-        match published.take_output() {
-            Some(Ok(rows)) => life = rows.first().and_then(|row| row.number),
-            Some(Err(source)) => lost = Some(error(Kind::Write, source)),
-            None => {}
-        }
+        flushed = published.take_output().unwrap_or(flushed);
     }
+    let life = flushed.as_ref().ok().and_then(|rows| rows.first()?.number);
+    let lost = flushed.err().map(|source| error(Kind::Write, source));
     if is_watched && !link.is_direct {
         notify();
     }

@@ -8,11 +8,10 @@ use kvdb_core::{KeyRange, Page, Result, Revision, Scan};
 use kvdb_net::{ByAge, compacted, successor};
 use tokio_postgres::types::Type;
 
-use crate::call::{Call, ReplyRow, bounds, number};
-use crate::connection::state::Client;
+use crate::call::{Bounds, Call, ReplyRow, bigint, bounds, number};
+use crate::connection::client::Client;
 use crate::error::unexpected;
 use crate::keys::program::{COUNT, flags, limit, page};
-use crate::keys::read::readable;
 
 /// The maximum number of keys per page.
 const ROWS: i64 = 1_000;
@@ -20,17 +19,20 @@ const ROWS: i64 = 1_000;
 struct Listing {
     client: Arc<Client>,
     scan: Scan,
-    /// The half-open key range that remains to be read.
-    rest: (Vec<u8>, Vec<u8>),
+    /// The keys that remain to be read.
+    rest: Bounds,
     /// How many entries may still be returned.
     left: Option<i64>,
-    /// The revision and the range's key count, set by the first page.
-    begun: Option<(Revision, Option<u64>)>,
+    /// The revision of the first page. `None` until that page is read.
+    revision: Option<Revision>,
+    /// The range's key count, set by the first page.
+    count: Option<i64>,
 }
 
 pub(crate) fn list(client: &Arc<Client>, range: &KeyRange, scan: &Scan) -> BoxStream<'static, Result<Page>> {
-    let (client, scan) = (Arc::clone(client), scan.clone());
-    let listing = Listing { client, rest: bounds(range), left: limit(&scan), scan, begun: None };
+    let client = Arc::clone(client);
+    let listing =
+        Listing { client, scan: scan.clone(), rest: bounds(range), left: limit(scan), revision: None, count: None };
     stream::try_unfold(Some(listing), |listing| async {
         let Some(mut listing) = listing else { return Ok(None) };
         let (page, more) = listing.next().await?;
@@ -42,46 +44,42 @@ pub(crate) fn list(client: &Arc<Client>, range: &KeyRange, scan: &Scan) -> BoxSt
 impl Listing {
     /// Reads a page. Returns whether there may be more.
     async fn next(&mut self) -> Result<(Page, bool)> {
-        let (first, until) = self.rest.clone();
-        let at = self.begun.map(|(revision, _)| revision).or(self.scan.read.at);
+        let is_first = self.revision.is_none();
+        let at = self.revision.or(self.scan.read.at);
         let limit = self.left.map_or(ROWS, |left| left.min(ROWS));
         // Only the first page counts the keys in the range.
-        let flags = if self.begun.is_some() { flags(&self.scan) & !COUNT } else { flags(&self.scan) };
+        let flags = if is_first { flags(&self.scan) } else { flags(&self.scan) & !COUNT };
         let call = Call::new("list")
-            .bytes(first)
-            .bytes(until)
+            .bounds(&self.rest)
             .number(at.map(number))
-            .flag(self.begun.is_some())
+            .flag(!is_first)
             .number(limit)
-            .number(i64::try_from(self.scan.page_bytes.max(1)).unwrap_or(i64::MAX))
+            .number(bigint(self.scan.page_bytes.max(1)))
             .flag(self.scan.reverse)
             .with(flags, Type::INT4)
-            .only_by_age(1, ByAge::of(&self.scan).filter(|_| self.begun.is_none()));
+            .only_by_age(1, ByAge::of(&self.scan).filter(|_| is_first));
         let mut rows = self.client.ask(call).await?.into_iter();
         let now = rows.next().ok_or_else(unexpected)?.horizon()?;
-        let revision = match self.begun {
-            None => readable(at, &now)?,
+        let revision = match self.revision {
+            None => now.readable(at)?,
             // A running list can continue until its rows are pruned.
-            Some((revision, _)) if revision < now.pruned || revision > now.newest => return Err(compacted(now.oldest)),
-            Some((revision, _)) => revision,
+            Some(revision) if revision < now.pruned || revision > now.newest => return Err(compacted(now.oldest)),
+            Some(revision) => revision,
         };
         let last = rows.next_back().ok_or_else(unexpected)?;
         let rows: Vec<ReplyRow> = rows.collect();
-        let count = match self.begun {
-            Some((_, count)) => count.and_then(|count| i64::try_from(count).ok()),
-            None => last.number,
-        };
-        let found = i64::try_from(rows.len()).unwrap_or(i64::MAX);
-        self.left = self.left.map(|left| left - found);
+        if is_first {
+            self.revision = Some(revision);
+            self.count = last.number;
+        }
+        self.left = self.left.map(|left| left - bigint(rows.len()));
         if let Some(key) = rows.last().and_then(|row| row.key.as_ref()) {
             if self.scan.reverse {
-                self.rest.1 = key.as_bytes().to_vec();
+                self.rest.until = key.as_bytes().to_vec();
             } else {
-                self.rest.0 = successor(key.as_bytes());
+                self.rest.first = successor(key.as_bytes());
             }
         }
-        let page = page(rows, &self.scan, count, revision);
-        self.begun = Some((revision, page.count));
-        Ok((page, last.part != 0 && self.left != Some(0)))
+        Ok((page(rows, &self.scan, self.count, revision), last.part != 0 && self.left != Some(0)))
     }
 }

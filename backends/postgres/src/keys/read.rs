@@ -5,25 +5,22 @@ use std::sync::Arc;
 use futures_util::TryStreamExt as _;
 use futures_util::future::{BoxFuture, try_join_all};
 use kvdb_core::{
-    Error, Fetched, Key, KeyRange, NativeCompare, NativeOp, NativeReply, NativeResult, NativeTxn, Page, Read, Result,
-    Revision, Scan,
+    Error, Fetched, Key, KeyRange, NativeCompare, NativeOp, NativeReply, NativeResult, NativeTxn, Op, OpResult, Page,
+    Read, Result, Revision, Scan,
 };
-use kvdb_net::{compacted, future_revision};
 use tokio_postgres::types::Type;
 
 use crate::call::{Blob, Call, Horizon, number};
-use crate::connection::state::Client;
+use crate::connection::client::Client;
 use crate::error::unexpected;
 use crate::keys::list::list;
-use crate::upkeep::horizon;
 
 /// Reads keys at one revision.
 pub(crate) async fn get(client: &Arc<Client>, keys: &[Key], read: &Read) -> Result<Vec<Fetched>> {
     let wanted: Vec<Blob> = keys.iter().map(|key| Blob(key.clone().into_bytes())).collect();
     let call = Call::new("get").with(wanted, Type::BYTEA_ARRAY).number(read.at.map(number));
     let mut rows = client.ask(call).await?.into_iter();
-    let now = rows.next().ok_or_else(unexpected)?.horizon()?;
-    let revision = readable(read.at, &now)?;
+    let revision = rows.next().ok_or_else(unexpected)?.horizon()?.readable(read.at)?;
     let mut fetched: Vec<Fetched> = keys.iter().map(|_| Fetched { entry: None, revision }).collect();
     for row in rows {
         let index = usize::try_from(row.op).unwrap_or_default().wrapping_sub(1);
@@ -32,6 +29,33 @@ pub(crate) async fn get(client: &Arc<Client>, keys: &[Key], read: &Read) -> Resu
         }
     }
     Ok(fetched)
+}
+
+pub(crate) async fn horizon(client: &Arc<Client>) -> Result<Horizon> {
+    client.ask(Call::new("read_horizon")).await?.first().ok_or_else(unexpected)?.horizon()
+}
+
+/// Returns whether the store has skipped this revision, so that a write with it belongs to a copy that no longer exists.
+pub(crate) async fn has_lost(client: &Arc<Client>, revision: Revision) -> Result<bool> {
+    let call = Call::new("get").with(Vec::<Blob>::new(), Type::BYTEA_ARRAY).number(number(revision));
+    Ok(client.ask(call).await?.first().ok_or_else(unexpected)?.is_of_lost_revision())
+}
+
+/// Returns the reply that `write` would send on an empty store, or `None` if the transaction would put a key.
+pub(crate) fn on_empty_store(txn: &NativeTxn) -> Option<NativeReply> {
+    let revision = Revision::new(1);
+    let run = |op: &NativeOp| match op {
+        NativeOp::Write(Op::Put { .. }) | NativeOp::PutKeeping { .. } => None,
+        NativeOp::Write(Op::Delete { .. } | Op::DeleteRange { .. }) => {
+            Some(NativeResult::Written(OpResult::Deleted { removed: 0, previous: None }))
+        }
+        NativeOp::Get { .. } => Some(NativeResult::Get(None)),
+        NativeOp::List { .. } => Some(NativeResult::List(Page { count: Some(0), revision, ..Page::default() })),
+        NativeOp::Txn(nested) => on_empty_store(nested).map(NativeResult::Txn),
+    };
+    let succeeded = txn.compares.iter().all(|compare| compare.holds(None));
+    let ops = if succeeded { &txn.then } else { &txn.otherwise };
+    Some(NativeReply { succeeded, revision, results: ops.iter().map(run).collect::<Option<_>>()? })
 }
 
 /// Evaluates a read-only transaction with separate reads at one revision. A passive handle can't use the SQL function `write`,
@@ -76,17 +100,4 @@ async fn whole_page(client: &Arc<Client>, range: &KeyRange, mut scan: Scan, revi
         all.names.extend(page.names);
     }
     Ok(all)
-}
-
-/// Returns the revision to read at.
-///
-/// # Errors
-/// Returns `FutureRevision` or `Compacted` if `at` is outside the history.
-pub(crate) fn readable(at: Option<Revision>, now: &Horizon) -> Result<Revision> {
-    match at {
-        None => Ok(now.newest),
-        Some(at) if at > now.newest => Err(future_revision(now.newest)),
-        Some(at) if at < now.oldest => Err(compacted(now.oldest)),
-        Some(at) => Ok(at),
-    }
 }

@@ -5,16 +5,15 @@ pub(crate) mod poll;
 use std::sync::Arc;
 
 use kvdb_core::backend::Gate;
-use kvdb_core::{Change, Changes, Error, ErrorKind, Feed, Key, Result, Revision, WatchSpec};
+use kvdb_core::{Change, Changes, Error, ErrorKind, Feed, Result, WatchSpec};
 use kvdb_net::{Batches, Source, compacted, feed};
 use tokio::sync::watch;
 
-use crate::call::{Call, ReplyRow, bounds, number, revision};
+use crate::call::{Bounds, Call, Position, ReplyRow, bounds, number, revision};
+use crate::connection::client::Client;
 use crate::connection::signal::Waker;
-use crate::connection::state::Client;
 use crate::error::unexpected;
-use crate::keys::read::readable;
-use crate::upkeep::horizon;
+use crate::keys::read::horizon;
 
 /// The maximum number of changes per read, and their approximate size limit.
 const ROWS: i64 = 1_000;
@@ -24,7 +23,7 @@ pub(crate) async fn open(client: &Arc<Client>, spec: &WatchSpec) -> Result<Feed>
     // From now on every change wakes the watch.
     let waker = client.signal.register(&spec.range);
     let now = horizon(client).await?;
-    let start = readable(spec.after, &now)?;
+    let start = now.readable(spec.after)?;
     let mut batches = Batches::new(start);
     if spec.after.is_some() {
         batches.promise(now.newest);
@@ -35,7 +34,7 @@ pub(crate) async fn open(client: &Arc<Client>, spec: &WatchSpec) -> Result<Feed>
         waker,
         range: bounds(&spec.range),
         previous: spec.previous,
-        position: (number(start), i32::MAX),
+        position: Position::end_of(number(start)),
         batches,
         may_have_changes: start < now.newest || spec.after.is_some(),
         progress_requests: client.signal.progress_requests(),
@@ -47,11 +46,11 @@ struct Follower {
     client: Arc<Client>,
     closed: watch::Receiver<bool>,
     waker: Waker,
-    range: (Vec<u8>, Vec<u8>),
+    range: Bounds,
     /// Whether puts have the previous entry.
     previous: bool,
-    /// The revision and the index of the last change that was read.
-    position: (i64, i32),
+    /// The last change that was read.
+    position: Position,
     batches: Batches,
     /// Whether there may be more in the log.
     may_have_changes: bool,
@@ -87,30 +86,23 @@ impl Source for Follower {
 impl Follower {
     /// Records how far this watch has read, and skips the revisions in which polls found nothing for it.
     fn catch_up(&mut self) {
-        self.position.0 = self.waker.note_read(self.position.0);
+        self.position.revision = self.waker.note_read(self.position.revision);
     }
 
     fn report_progress(&mut self) {
         self.catch_up();
-        self.batches.advance(revision(Some(self.position.0)));
+        self.batches.advance(revision(Some(self.position.revision)));
     }
 
     /// Reads the next part of the log.
     async fn read(&mut self) -> Result<()> {
-        let (first, until) = self.range.clone();
-        let call = Call::changes(self.position.0)
-            .with(self.position.1, tokio_postgres::types::Type::INT4)
-            .bytes(first)
-            .bytes(until)
-            .number(ROWS)
-            .number(BYTES)
-            .flag(self.previous);
+        let call = Call::changes(self.position, &self.range).number(ROWS).number(BYTES).flag(self.previous);
         let mut rows = self.client.ask(call).await?.into_iter().peekable();
         let now = rows.next().ok_or_else(unexpected)?.horizon()?;
-        if self.position.0 < number(now.pruned) {
+        if self.position.revision < number(now.pruned) {
             return Err(compacted(now.oldest));
         }
-        if self.position.0 > number(now.newest) {
+        if self.position.revision > number(now.newest) {
             let message =
                 "the store was emptied or replaced; start from the present state, or watch with on_gap(Resync)";
             return Err(Error::new(ErrorKind::FutureRevision { current: now.newest }, message));
@@ -122,14 +114,14 @@ impl Follower {
                 break;
             }
             let revision = row.modified();
-            self.position = (number(revision), row.op - 1);
+            self.position = Position { revision: number(revision), index: row.op - 1 };
             let before = rows.next_if(|next| next.part == 1 && next.op == row.op);
             self.batches.push(revision, change(row, before, self.previous)?)?;
         }
         self.may_have_changes = more;
         if !more {
             self.batches.complete()?;
-            self.position = (self.position.0.max(number(now.newest)), i32::MAX);
+            self.position = Position::end_of(self.position.revision.max(number(now.newest)));
             if self.batches.owes_progress() {
                 self.batches.advance(now.newest);
             }
@@ -140,9 +132,9 @@ impl Follower {
 
 /// The change that a row of the log describes. A deletion always has the previous entry.
 fn change(row: ReplyRow, before: Option<ReplyRow>, wanted: bool) -> Result<Change> {
-    let key: Key = row.key.clone().ok_or_else(unexpected)?;
+    let key = row.key.clone().ok_or_else(unexpected)?;
     let previous = before.map(|before| before.entry(key.clone(), None));
-    let revision: Revision = row.modified();
+    let revision = row.modified();
     Ok(match row.number {
         Some(0) => Change::Put { entry: row.entry(key, None), previous: previous.filter(|_| wanted) },
         state => Change::Delete { key, revision, expired: state == Some(2), previous },

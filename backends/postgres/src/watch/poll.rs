@@ -3,16 +3,14 @@
 //! A poll finds changes whose notification never arrived, because the writer died or a pooler is in between. Watches without
 //! changes advance without making their own calls.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use kvdb_core::Result;
-use tokio_postgres::types::Type;
 
-use crate::call::{Call, number};
+use crate::call::{Call, Position, number};
+use crate::connection::client::Client;
 use crate::connection::signal::{Changed, Span};
-use crate::connection::state::Client;
 
 /// How often the log is polled on a direct connection, and how often quiet watches report progress.
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -26,26 +24,16 @@ const FAILOVER: u64 = 500_000;
 const ROWS_PER_WATCH: i64 = 100;
 const BYTES_PER_WATCH: i64 = 64 << 10;
 
-/// Polls until the handle is closed. This is a separate task because upkeep can block on writers.
-pub(crate) fn start(client: &Arc<Client>) {
-    let client = Arc::clone(client);
-    let mut closed = client.gate.subscribe();
-    tokio::spawn(async move {
-        let polling = async {
-            loop {
-                tokio::time::sleep(INTERVAL).await;
-                if poll(&client).await.is_err() {
-                    // Each watch then gets the error from its own read.
-                    client.signal.wake_all();
-                }
-                client.signal.ask_for_progress();
-            }
-        };
-        tokio::select! {
-            _ = closed.wait_for(|closed| *closed) => {}
-            () = polling => {}
+/// Polls every [`INTERVAL`], and never returns.
+pub(crate) async fn keep_polling(client: Arc<Client>) {
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        if poll(&client).await.is_err() {
+            // Each watch then gets the error from its own read.
+            client.signal.wake_all();
         }
-    });
+        client.signal.ask_for_progress();
+    }
 }
 
 /// Wakes the watches whose keys have changed, and advances the others.
@@ -58,10 +46,7 @@ pub(crate) async fn poll(client: &Arc<Client>) -> Result<()> {
 
 /// Returns `None` if each watch must read for itself, because there are too many changes or some history was deleted or lost.
 async fn read(client: &Arc<Client>, span: &Span) -> Result<Option<Changed>> {
-    let call = Call::changes(span.after)
-        .with(i32::MAX, Type::INT4)
-        .bytes(span.first.clone())
-        .bytes(span.until.clone())
+    let call = Call::changes(Position::end_of(span.after), &span.bounds)
         .number(span.watches.saturating_mul(ROWS_PER_WATCH))
         .number(span.watches.saturating_mul(BYTES_PER_WATCH))
         .flag(false)
@@ -73,7 +58,5 @@ async fn read(client: &Arc<Client>, span: &Span) -> Result<Option<Changed>> {
         return Ok(None);
     }
     let keys = changes.iter().filter_map(|row| Some((row.key.as_ref()?.as_bytes().to_vec(), number(row.modified()))));
-    let mut changed = Changed { keys: BTreeMap::new(), newest };
-    changed.keys.extend(keys);
-    Ok(Some(changed))
+    Ok(Some(Changed { keys: keys.collect(), newest }))
 }
