@@ -188,15 +188,16 @@ impl Backend for RedisBackend {
     fn details(&self) -> Vec<(&'static str, String)> {
         let Settings { config, addresses, .. } = &*self.client.settings;
         let master_name = config.master_name.as_deref().unwrap_or_default();
+        let epoch = self.client.epoch();
         let mut details = vec![
             (details::ENDPOINTS, addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")),
             ("db", config.db.to_string()),
             ("prefix", config.prefix.clone()),
             ("recovery_delay", format!("{:?}", config.recovery_delay)),
-            (details::EPOCH, self.client.epoch()),
+            (details::EPOCH, epoch.name),
             (details::KEYSPACE, format!("master_name={master_name} db={} prefix={}", config.db, config.prefix)),
         ];
-        details.extend(self.client.created().map(|created| (details::CREATED_REVISION, created.to_string())));
+        details.extend((epoch.created > 0).then(|| (details::CREATED_REVISION, epoch.created.to_string())));
         if config.master_name.is_some() && addresses.len() == 1 {
             let advice = "the URI names only one Sentinel, which is less safe in a network partition. Name each one; on \
                           Kubernetes, use the pods' own names";

@@ -5,8 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvdb_core::options::duration;
-use kvdb_core::options::{boolean, warn_of_conflict};
+use kvdb_core::options::{boolean, duration, warn_of_conflict};
 use kvdb_core::{Limits, Options, Result, Secret};
 use kvdb_net::{Connector, Credential, DEFAULT_TIMEOUT, Endpoint, Lookups, TlsOptions, invalid, parse_endpoints};
 use parking_lot::Mutex;
@@ -160,7 +159,7 @@ pub(crate) fn settings(endpoints: &[String], options: &Options) -> Result<Settin
     }
     let config = RedisConfig {
         password_file: options.password_file().map(Path::to_owned),
-        timeout: kvdb_net::timeout(options, kvdb_net::DEFAULT_TIMEOUT)?,
+        timeout: kvdb_net::timeout(options, DEFAULT_TIMEOUT)?,
         ..own_options(options.clone()).backend_config()?
     };
     Settings::new(endpoints, config)

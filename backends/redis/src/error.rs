@@ -5,7 +5,7 @@ use std::time::Duration;
 use kvdb_core::backend::Recovery;
 use kvdb_core::{Error, ErrorKind, Key, Result, Retry};
 use kvdb_net::Effect::{NotDone, Refused, Unreadable};
-use kvdb_net::{Call, ConnectError, Failure, root_cause};
+use kvdb_net::{Call, ConnectError, Failure, invalid, root_cause};
 use redis::{RedisError, ServerError};
 
 use crate::script::Values;
@@ -81,13 +81,10 @@ pub(crate) fn failed(status: &str, mut details: Values) -> Result<Error> {
         "no right" => {
             Error::new(ErrorKind::PermissionDenied, format!("the user may not run {}; {RIGHTS}", details.text()?))
         }
-        "layout" => Error::new(
-            ErrorKind::InvalidConfig,
-            format!(
-                "the store has layout {}, and this release of kvdb knows layout 1: upgrade kvdb",
-                details.number()?
-            ),
-        ),
+        "layout" => {
+            let layout = details.number()?;
+            invalid(format!("the store has layout {layout}, and this release of kvdb knows layout 1: upgrade kvdb"))
+        }
         "damaged" => Error::new(
             ErrorKind::Corrupt,
             format!(
@@ -127,10 +124,7 @@ pub(crate) fn unconnected(message: String) -> Error {
 }
 
 pub(crate) fn narrow_server() -> Error {
-    Error::new(
-        ErrorKind::InvalidConfig,
-        "the server is a 32-bit build, whose scripts cannot count revisions: use a 64-bit build",
-    )
+    invalid("the server is a 32-bit build, whose scripts cannot count revisions: use a 64-bit build")
 }
 
 /// Like [`refused`], with advice for a Sentinel.

@@ -9,10 +9,10 @@ use kvdb_net::Call;
 use crate::config::{TTL_MAX, TTL_MIN};
 use crate::connection::client::Client;
 use crate::record;
-use crate::script::{Request, argument};
+use crate::script::{ScriptRequest, argument};
 
-fn request(command: &'static str, lease: &LeaseId) -> Request {
-    Request::new(command, vec![record::lease(Some(lease)).to_vec().into()])
+fn request(command: &'static str, lease: &LeaseId) -> ScriptRequest {
+    ScriptRequest::new(command, vec![record::lease(Some(lease)).to_vec().into()])
 }
 
 /// Grants a lease with a TTL of whole milliseconds.
@@ -25,33 +25,25 @@ pub(crate) async fn grant(client: &Arc<Client>, ttl: Duration) -> Result<(LeaseI
     // The id is positive so that every tool prints the same number. It is even so that the script can compute the next id by
     // changing only the last byte.
     let lease = LeaseId::Number(rand::random_range(1..1 << 62) * 2);
-    let mut request = Request { grows: true, renews: true, ..request("grant", &lease) };
+    let mut request = ScriptRequest { grows: true, renews: true, ..request("grant", &lease) };
     request.arguments.push(argument(milliseconds));
     client.run(&request).await?;
     Ok((lease, Duration::from_millis(milliseconds)))
 }
 
 pub(crate) async fn keep_alive(client: &Arc<Client>, lease: &LeaseId) -> Result<Duration> {
-    client
-        .run(&Request { renews: true, ..request("keep_alive", lease) })
-        .await?
-        .values
-        .number()
-        .map(Duration::from_millis)
+    let mut reply = client.run(&ScriptRequest { renews: true, ..request("keep_alive", lease) }).await?;
+    reply.values.number().map(Duration::from_millis)
 }
 
 pub(crate) async fn revoke(client: &Arc<Client>, lease: &LeaseId) -> Result<()> {
-    client.run(&Request { call: Call::Write, ..request("revoke", lease) }).await.map(drop)
+    client.run(&ScriptRequest { call: Call::Write, ..request("revoke", lease) }).await.map(drop)
 }
 
 pub(crate) async fn info(client: &Arc<Client>, lease: &LeaseId) -> Result<LeaseInfo> {
     let mut values = client.run(&request("lease_info", lease)).await?.values;
     let granted = Duration::from_millis(values.number()?);
     let remaining = Duration::from_millis(values.number()?);
-    let mut attached = values.array()?;
-    let mut keys = Vec::new();
-    while !attached.is_empty() {
-        keys.push(Key::new(attached.bytes()?).to_string());
-    }
+    let keys = values.array()?.read_all(|attached| Ok(Key::new(attached.bytes()?).to_string()))?;
     Ok(LeaseInfo::new(granted, remaining, keys))
 }

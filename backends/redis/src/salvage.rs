@@ -29,14 +29,9 @@ async fn set_aside(endpoints: Vec<String>, options: Options, suffix: String) -> 
     let primary = client.connect_to_primary().await?;
     // Move nothing if the new store would be refused.
     ServerInfo::read(&primary).await?.check_eviction(&client.settings.config)?;
-    let reply = primary.ask(&command).await?;
-    let mut moved = Values::of(reply)?;
+    let moved = Values::of(primary.ask(&command).await?)?.read_all(Values::text)?;
     if moved.is_empty() {
         return Err(Error::new(ErrorKind::Modified, "the store is no longer damaged, so nothing was moved; try again"));
     }
-    let mut names = Vec::new();
-    while !moved.is_empty() {
-        names.push(moved.text()?);
-    }
-    Ok(format!("the Redis keys {}", names.join(", ")))
+    Ok(format!("the Redis keys {}", moved.join(", ")))
 }

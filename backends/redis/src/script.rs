@@ -27,7 +27,7 @@ pub(crate) fn source(needs_room: bool) -> String {
 
 /// A command of the script with its arguments.
 #[derive(Debug)]
-pub(crate) struct Request {
+pub(crate) struct ScriptRequest {
     pub(crate) command: &'static str,
     pub(crate) arguments: Vec<Bytes>,
     pub(crate) call: Call,
@@ -39,7 +39,7 @@ pub(crate) struct Request {
     pub(crate) renews: bool,
 }
 
-impl Request {
+impl ScriptRequest {
     /// Returns a request that is safe to repeat, and adds no data.
     pub(crate) const fn new(command: &'static str, arguments: Vec<Bytes>) -> Self {
         Self { command, arguments, call: Call::Read, grows: false, needs_room: false, renews: false }
@@ -89,6 +89,11 @@ impl Values {
 
     pub(crate) fn is_empty(&self) -> bool {
         self.0.len() == 0
+    }
+
+    /// Calls `read` until no value is left, and collects its results.
+    pub(crate) fn read_all<T>(mut self, mut read: impl FnMut(&mut Self) -> Result<T>) -> Result<Vec<T>> {
+        std::iter::from_fn(|| (!self.is_empty()).then(|| read(&mut self))).collect()
     }
 
     pub(crate) fn value(&mut self) -> Result<Value> {

@@ -17,12 +17,12 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::config::{Create, Settings};
 use crate::connection::confirmation::{Confirmations, Verdict};
-use crate::connection::link::{Link, MISSING};
-use crate::connection::primary::{Search, cluster_verdict, is_primary, probe};
+use crate::connection::link::{Epoch, Link, MISSING};
+use crate::connection::primary::{Search, cluster_verdict, is_primary, ownership_check};
 use crate::connection::sentinel::Sentinels;
 use crate::connection::socket::{Connection, SILENCE};
 use crate::error::{broken, failed, refused, unconnected};
-use crate::script::{Reply, Request, text};
+use crate::script::{Reply, ScriptRequest, text};
 
 /// How often a waiting call checks its connection, and the minimum delay between attempts to replace the connection.
 const CHECK: Duration = Duration::from_millis(500);
@@ -55,9 +55,7 @@ pub(crate) struct Client {
 #[derive(Debug, Default)]
 struct Current {
     link: Option<Arc<Link>>,
-    epoch: String,
-    /// See [`Link::created`].
-    created: u64,
+    epoch: Epoch,
     /// How many times the epoch has changed.
     epochs: u64,
     /// The highest revision that may have come from an earlier epoch.
@@ -85,14 +83,9 @@ impl Client {
         Recovery::new(self.settings.config.recovery_delay, self.current.lock().epochs)
     }
 
-    /// Returns the name of the latest connection's epoch.
-    pub(crate) fn epoch(&self) -> String {
+    /// Returns the latest connection's epoch.
+    pub(crate) fn epoch(&self) -> Epoch {
         self.current.lock().epoch.clone()
-    }
-
-    /// Returns the store's creation revision as seen by the latest connection, if it is known.
-    pub(crate) fn created(&self) -> Option<u64> {
-        Some(self.current.lock().created).filter(|created| *created > 0)
     }
 
     fn seen(&self) -> Revision {
@@ -103,7 +96,7 @@ impl Client {
     pub(crate) fn saw(&self, link: &Link, revision: Revision) {
         let mut current = self.current.lock();
         self.seen.fetch_max(revision.get(), Ordering::AcqRel);
-        if link.epoch != current.epoch {
+        if link.epoch.name != current.epoch.name {
             current.doubted = current.doubted.max(revision);
         }
     }
@@ -114,7 +107,7 @@ impl Client {
     }
 
     /// Runs a command of the script. It is sent again only if the server has certainly not run it.
-    pub(crate) async fn run(self: &Arc<Self>, request: &Request) -> Result<Reply> {
+    pub(crate) async fn run(self: &Arc<Self>, request: &ScriptRequest) -> Result<Reply> {
         self.run_on_primary(request).await.map_err(|error| self.assume_passing(error))
     }
 
@@ -135,7 +128,7 @@ impl Client {
         is_due
     }
 
-    async fn run_on_primary(self: &Arc<Self>, request: &Request) -> Result<Reply> {
+    async fn run_on_primary(self: &Arc<Self>, request: &ScriptRequest) -> Result<Reply> {
         if request.grows {
             self.has_grown.store(true, Ordering::Release);
         }
@@ -205,9 +198,9 @@ impl Client {
             Err(error) if !error.is_transient() => Verdict::Majority,
             nodes => cluster_verdict(&text(nodes?)?),
         };
-        // No call reaches a doubted node, so only this probe can learn that the node has given up the store's keys.
+        // No call reaches a doubted node, so only this check can learn that the node has given up the store's keys.
         if matches!(verdict, Verdict::Unknown(_))
-            && let Value::ServerError(error) = self.send(link, &probe(&self.settings), Call::Read, 0).await?
+            && let Value::ServerError(error) = self.send(link, &ownership_check(&self.settings), Call::Read, 0).await?
             && RECONNECT_CODES.contains(&error.code())
         {
             self.leave(link);
@@ -252,7 +245,7 @@ impl Client {
 
     /// Returns the link, unless it is closed or cannot serve the handle's writes.
     pub(crate) fn present(&self) -> Option<Arc<Link>> {
-        let lacks_store = |link: &Link| link.epoch.is_empty() && self.has_grown.load(Ordering::Acquire);
+        let lacks_store = |link: &Link| link.epoch.name.is_empty() && self.has_grown.load(Ordering::Acquire);
         self.current.lock().link.clone().filter(|link| !link.connection.is_closed() && !lacks_store(link))
     }
 
@@ -273,16 +266,11 @@ impl Client {
         // If the likely cause is known, report it before the caller's timeout, which would make an unsent write ambiguous.
         let linked = match timeout_at(Gate::queue_deadline().unwrap_or_else(Instant::now), &mut linking).await {
             Ok(linked) => linked,
-            Err(_) => {
-                let silence = Gate::queue_deadline().and(self.settings.silence.lock().clone());
-                match silence {
-                    Some(message) => {
-                        let unanswered = self.settings.lookups.unanswered(1, Duration::ZERO);
-                        Err(unanswered.map_or_else(|| unconnected(message), Error::from))
-                    }
-                    None => linking.await,
-                }
+            Err(_) if let Some(message) = Gate::queue_deadline().and(self.settings.silence.lock().clone()) => {
+                let unanswered = self.settings.lookups.unanswered(1, Duration::ZERO);
+                Err(unanswered.map_or_else(|| unconnected(message), Error::from))
             }
+            Err(_) => linking.await,
         };
         linked.map_err(|error| match error.kind() {
             // A user can access either the whole store or none of it.
@@ -340,19 +328,18 @@ impl Client {
         if let Some(confirmations) = &link.confirmations {
             tokio::spawn(Self::confirm(Arc::downgrade(self), Arc::downgrade(&link), Arc::clone(confirmations)));
         }
-        if current.epoch == link.epoch {
+        if current.epoch.name == link.epoch.name {
             return Ok(link);
         }
         current.epoch.clone_from(&link.epoch);
-        current.created = link.created;
         current.epochs += 1;
-        current.doubted = self.seen().max(link.doubted());
+        current.doubted = self.seen().max(link.epoch.doubted());
         drop(current);
         if let Some(risk) = &link.eviction_risk {
             tracing::warn!(target: "kvdb::notice", "{}", risk.message());
         }
         let own = self.settings.config.recovery_delay;
-        let recorded = link.recorded_delay;
+        let recorded = link.epoch.recorded_delay;
         if own.abs_diff(recorded) >= Duration::from_millis(1) {
             tracing::warn!(
                 target: "kvdb::notice",
@@ -365,7 +352,9 @@ impl Client {
 
     pub(crate) fn close(&self) {
         self.gate.close();
-        self.sentinels.iter().for_each(Sentinels::close);
+        if let Some(sentinels) = &self.sentinels {
+            sentinels.close();
+        }
         if let Some(link) = self.current.lock().link.take() {
             link.connection.close();
         }

@@ -4,6 +4,7 @@
 //! Each link has a task that asks the [`Witness`] in *rounds*, one at a time. A round answers all calls that need a verdict from
 //! no later than its start, so concurrent calls share it.
 
+use std::mem::DropGuard;
 use std::time::Duration;
 
 use kvdb_core::backend::Gate;
@@ -15,7 +16,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::error::unconnected;
-use crate::script::{Reply, Request};
+use crate::script::{Reply, ScriptRequest};
 
 /// How long a confirmation lets calls be sent. It exceeds the interval at which an idle handle polls its Sentinels.
 const MAX_AGE: Duration = Duration::from_secs(3);
@@ -117,15 +118,6 @@ struct Marks {
     doubted_at: Instant,
 }
 
-/// Doubts the server if a write is cancelled before it has its outcome.
-struct PendingWrite<'a>(&'a Confirmations);
-
-impl Drop for PendingWrite<'_> {
-    fn drop(&mut self) {
-        self.0.doubt();
-    }
-}
-
 impl Confirmations {
     pub(crate) fn new(witness: Witness) -> Self {
         let marks = Marks { newest_round: None, doubted_at: Instant::now() };
@@ -144,7 +136,11 @@ impl Confirmations {
     }
 
     /// Awaits `send`, which sends `request`, together with the confirmations that the request needs.
-    pub(crate) async fn around(&self, request: &Request, send: impl Future<Output = Result<Value>>) -> Result<Value> {
+    pub(crate) async fn around(
+        &self,
+        request: &ScriptRequest,
+        send: impl Future<Output = Result<Value>>,
+    ) -> Result<Value> {
         if request.renews {
             let since = Instant::now();
             let confirm = async { self.verdict(since).await.allow_lease() };
@@ -154,7 +150,8 @@ impl Confirmations {
         if request.call == Call::Read {
             return send.await;
         }
-        let pending = PendingWrite(self);
+        // Doubt the server if the write fails or is cancelled before it has its outcome.
+        let pending = DropGuard::new(self, Self::doubt);
         let since = ago(self.witness.notice());
         self.request(since);
         let reply = send.await?;
@@ -162,7 +159,7 @@ impl Confirmations {
             let since = since.max(ago(self.witness.notice().max(MAX_FLIGHT)));
             self.confirm_write(since).await.map_err(|error| error.with_retry(Retry::Ambiguous))?;
         }
-        std::mem::forget(pending);
+        DropGuard::dismiss(pending);
         Ok(reply)
     }
 

@@ -17,7 +17,7 @@ use crate::connection::socket::Connection;
 use crate::error::{refused, unexpected};
 use crate::script::{Values, text};
 
-/// After one host claims to be the primary, how long to wait for a conflicting claim.
+/// After one host has replied as the primary, how long to wait for another host that does so too.
 const GRACE: Duration = Duration::from_secs(1);
 
 /// How many nodes of a cluster are asked. Each node knows where the store is.
@@ -61,7 +61,9 @@ impl Search {
                 Ok(first) => {
                     let end = Instant::now() + GRACE;
                     while let Ok(Some(reply)) = timeout_at(end, replies.next()).await {
-                        reply.map_or(Ok(()), |second| Err(two_primaries(&first, &second)))?;
+                        if let Ok(second) = reply {
+                            return Err(two_primaries(&first, &second));
+                        }
                     }
                     return Ok(first);
                 }
@@ -123,10 +125,10 @@ pub(crate) fn is_primary(connection: &Connection) -> Result<()> {
 async fn ask(settings: &Settings, address: &Address) -> Result<Connection> {
     let accept = |server: &Connection| if is_node(server) { Ok(()) } else { is_primary(server) };
     let mut connection = Connection::open(settings, address, accept).await?;
-    let probe = probe(settings);
+    let check = ownership_check(settings);
     let mut redirections = 0;
     while is_node(&connection)
-        && let Value::ServerError(error) = settings.within_dial(connection.send(&probe, Call::Read)).await?
+        && let Value::ServerError(error) = settings.within_dial(connection.send(&check, Call::Read)).await?
     {
         // The details are `SLOT HOST:PORT`.
         let target = error.details().and_then(|details| details.split_once(' ')?.1.rsplit_once(':'));
@@ -140,10 +142,8 @@ async fn ask(settings: &Settings, address: &Address) -> Result<Connection> {
 }
 
 /// Returns a command that only the node with the store's keys accepts.
-pub(crate) fn probe(settings: &Settings) -> Cmd {
-    let mut probe = cmd("EXISTS");
-    probe.arg(&settings.keys);
-    probe
+pub(crate) fn ownership_check(settings: &Settings) -> Cmd {
+    cmd("EXISTS").arg(&settings.keys).take()
 }
 
 async fn nodes(node: &Connection) -> Result<Vec<Node>> {
@@ -183,12 +183,8 @@ pub(crate) fn cluster_verdict(nodes: &str) -> Verdict {
     };
     let primaries: Vec<bool> = nodes.lines().filter_map(is_silent).collect();
     let silent = primaries.iter().filter(|is_silent| **is_silent).count();
-    let cause = || {
-        SharedError::new(Error::new(
-            ErrorKind::Unavailable,
-            "the node does not hear from most primaries of its cluster",
-        ))
-    };
+    let message = "the node does not hear from most primaries of its cluster";
+    let cause = || SharedError::new(Error::new(ErrorKind::Unavailable, message));
     match (2 * silent).cmp(&primaries.len().max(1)) {
         Ordering::Less => Verdict::Majority,
         Ordering::Equal => Verdict::Half(cause()),
@@ -198,6 +194,8 @@ pub(crate) fn cluster_verdict(nodes: &str) -> Verdict {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     const PRIMARY: &str = "a h:1@2 myself,master - 0 0 1 connected 0-9";
@@ -208,10 +206,10 @@ mod tests {
     #[test]
     fn a_node_counts_the_primaries_that_it_hears_unless_it_is_demoted() {
         let verdict = |lines: &[&str]| cluster_verdict(&lines.join("\n"));
-        assert!(matches!(verdict(&[PRIMARY]), Verdict::Majority));
-        assert!(matches!(verdict(&[PRIMARY, HEARD, SILENT]), Verdict::Majority));
-        assert!(matches!(verdict(&[PRIMARY, SILENT]), Verdict::Half(_)));
-        assert!(matches!(verdict(&[PRIMARY, SILENT, SILENT]), Verdict::Unknown(_)));
-        assert!(matches!(verdict(&[DEMOTED, HEARD, HEARD]), Verdict::Replaced));
+        assert_matches!(verdict(&[PRIMARY]), Verdict::Majority);
+        assert_matches!(verdict(&[PRIMARY, HEARD, SILENT]), Verdict::Majority);
+        assert_matches!(verdict(&[PRIMARY, SILENT]), Verdict::Half(_));
+        assert_matches!(verdict(&[PRIMARY, SILENT, SILENT]), Verdict::Unknown(_));
+        assert_matches!(verdict(&[DEMOTED, HEARD, HEARD]), Verdict::Replaced);
     }
 }

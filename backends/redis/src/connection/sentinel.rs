@@ -189,14 +189,13 @@ impl Sentinels {
             }
             self.stand_ins().choice().await
         };
-        let configured = tokio::select! {
+        let choice = tokio::select! {
             biased;
-            choice = self.choice() => choice,
-            Ok(choice) = late_peers => return Ok(choice.judge(server)),
-        };
-        let choice = match configured {
-            Ok(choice) => choice,
-            Err(error) => self.stand_ins().choice().await.map_err(|_| error)?,
+            configured = self.choice() => match configured {
+                Ok(choice) => choice,
+                Err(error) => self.stand_ins().choice().await.map_err(|_| error)?,
+            },
+            Ok(choice) = late_peers => choice,
         };
         Ok(choice.judge(server))
     }

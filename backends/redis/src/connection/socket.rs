@@ -55,20 +55,18 @@ pub(crate) struct Connection {
 impl Connection {
     /// Connects and logs in. If the host has several addresses, returns the first server that passes `accept`.
     pub(crate) async fn open(settings: &Settings, address: &Address, accept: fn(&Self) -> Result<()>) -> Result<Self> {
-        let config = &settings.config;
+        let db = settings.config.db;
         let connection = Self::connect(settings, address, false, accept).await?;
-        if config.db != 0 {
-            let reply = settings.within_dial(connection.send(cmd("SELECT").arg(config.db), Call::Read)).await?;
-            if let Value::ServerError(error) = reply {
-                let details = error.details().unwrap_or_default();
-                let is_lasting = error.code() == "ERR"
-                    && ["DB", "SELECT", "DATABASE"].iter().any(|word| details.to_uppercase().contains(word));
-                return Err(if is_lasting {
-                    invalid(format!("database {} cannot be used: {details}", config.db))
-                } else {
-                    connection.refusal(&error)
-                });
+        if db != 0
+            && let Value::ServerError(error) =
+                settings.within_dial(connection.send(cmd("SELECT").arg(db), Call::Read)).await?
+        {
+            let details = error.details().unwrap_or_default();
+            let names_database = ["DB", "SELECT", "DATABASE"].iter().any(|word| details.to_uppercase().contains(word));
+            if error.code() == "ERR" && names_database {
+                return Err(invalid(format!("database {db} cannot be used: {details}")));
             }
+            return Err(connection.refusal(&error));
         }
         Ok(connection)
     }
@@ -112,34 +110,26 @@ impl Connection {
         };
         let connector = &settings.connector;
         let lookups = if is_sentinel { &settings.sentinel_lookups } else { &settings.lookups };
-        let addresses = match address {
+        let connected = match address {
             Address::Tcp(endpoint) => {
-                lookups.resolve(endpoint).await.inspect_err(|_| *settings.silence.lock() = None)?
+                let addresses = lookups.resolve(endpoint).await.inspect_err(|_| *settings.silence.lock() = None)?;
+                let secure = async |tcp: TcpStream| {
+                    let peer = tcp.peer_addr().ok();
+                    *settings.silence.lock() = connector.tls.as_ref().map(|_| SILENT_HANDSHAKE.to_owned());
+                    let stream = connector.secure(endpoint, tcp).await;
+                    *settings.silence.lock() = None;
+                    greet(stream.map_err(no_tls)?, peer).await
+                };
+                settings.within_dial(connector.reach_at(addresses, secure)).await
             }
-            Address::Unix(_) => Vec::new(),
-        };
-        let connecting = async {
-            match address {
-                Address::Tcp(endpoint) => {
-                    let secure = async |tcp: TcpStream| {
-                        let peer = tcp.peer_addr().ok();
-                        *settings.silence.lock() = connector.tls.as_ref().map(|_| SILENT_HANDSHAKE.to_owned());
-                        let stream = connector.secure(endpoint, tcp).await;
-                        *settings.silence.lock() = None;
-                        greet(stream.map_err(no_tls)?, peer).await
-                    };
-                    connector.reach_at(addresses, secure).await
-                }
-                #[cfg(unix)]
-                Address::Unix(path) => {
-                    greet(Box::new(tokio::net::UnixStream::connect(path).await.map_err(ConnectError::from)?), None)
-                        .await
-                }
-                #[cfg(not(unix))]
-                Address::Unix(_) => Err(ConnectError::Protocol("this system has no Unix sockets: name a host").into()),
+            #[cfg(unix)]
+            Address::Unix(path) => {
+                let open = async { tokio::net::UnixStream::connect(path).await.map_err(ConnectError::from) };
+                settings.within_dial(async { greet(Box::new(open.await?), None).await }).await
             }
+            #[cfg(not(unix))]
+            Address::Unix(_) => Err(ConnectError::Protocol("this system has no Unix sockets: name a host").into()),
         };
-        let connected = settings.within_dial(connecting).await;
         let silence = settings.silence.lock().take();
         connected.map_err(|error| match error.kind() {
             ErrorKind::Timeout => silence.map_or(error, unconnected),

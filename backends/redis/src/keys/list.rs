@@ -11,7 +11,7 @@ use kvdb_net::ByAge;
 use crate::connection::client::Client;
 use crate::keys::log;
 use crate::keys::txn::{Listed, list_arguments, listed};
-use crate::script::Request;
+use crate::script::ScriptRequest;
 
 /// The maximum number of keys and bytes per page.
 const KEYS: usize = 1000;
@@ -64,7 +64,7 @@ impl List {
         scan.page_bytes = scan.page_bytes.min(BYTES);
         // After the first page, `self.scan` has a limit, which disables the hint.
         let arguments = list_arguments(&range, &scan, ByAge::of(&self.scan));
-        let reply = self.client.run(&Request::new("page", arguments.into())).await?;
+        let reply = self.client.run(&ScriptRequest::new("page", arguments.into())).await?;
         let Listed { mut page, is_cut } = listed(reply.values, &scan, reply.revision)?;
         let last = page.names.last().or(page.entries.last().map(|entry| &entry.key));
         let has_more = is_cut || page.names.len() + page.entries.len() == most;

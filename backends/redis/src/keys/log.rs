@@ -9,7 +9,7 @@ use kvdb_net::compacted;
 use crate::connection::client::Client;
 use crate::error::unexpected;
 use crate::record::entry;
-use crate::script::{Request, Values, argument};
+use crate::script::{ScriptRequest, Values, argument};
 
 /// The maximum number of entries per read.
 pub(crate) const ENTRIES: usize = 256;
@@ -35,12 +35,7 @@ impl LogEntry {
         let id = values.text()?;
         let revision =
             id.strip_suffix("-0").and_then(|number| number.parse().ok()).map(Revision::new).ok_or_else(unexpected)?;
-        let mut fields = values.array()?;
-        let mut joined = Vec::new();
-        while !fields.is_empty() {
-            joined.extend_from_slice(&fields.bytes()?);
-        }
-        let mut rest = Bytes::from(joined);
+        let mut rest = Bytes::from(values.array()?.read_all(Values::bytes)?.concat());
         let bytes = rest.len();
         let previous = Revision::new(take(&mut rest, 8)?.get_u64());
         let kind = take(&mut rest, 1)?.get_u8();
@@ -77,10 +72,8 @@ impl LogEntry {
 
 /// Returns the error of a reader whose position the store has lost.
 pub(crate) fn after_loss(oldest: Revision) -> Error {
-    Error::new(
-        ErrorKind::Compacted { oldest },
-        format!("the server has lost writes; the history goes on at revision {oldest}"),
-    )
+    let message = format!("the server has lost writes; the history goes on at revision {oldest}");
+    Error::new(ErrorKind::Compacted { oldest }, message)
 }
 
 fn take(bytes: &mut Bytes, length: usize) -> Result<Bytes> {
@@ -88,17 +81,13 @@ fn take(bytes: &mut Bytes, length: usize) -> Result<Bytes> {
 }
 
 /// Reads the entries in a reply to XRANGE or XREAD.
-pub(crate) fn entries(mut values: Values) -> Result<Vec<Arc<LogEntry>>> {
-    let mut entries = Vec::new();
-    while !values.is_empty() {
-        entries.push(Arc::new(LogEntry::read(values.array()?)?));
-    }
-    Ok(entries)
+pub(crate) fn entries(values: Values) -> Result<Vec<Arc<LogEntry>>> {
+    values.read_all(|values| LogEntry::read(values.array()?).map(Arc::new))
 }
 
 /// Reads the next entries after `position`. The caller must have seen a higher revision, so that at least one entry exists.
 pub(crate) async fn after(client: &Arc<Client>, position: Revision) -> Result<Vec<Arc<LogEntry>>> {
-    let request = Request::new("log", vec![argument(position.next().get()), argument(ENTRIES)]);
+    let request = ScriptRequest::new("log", vec![argument(position.next().get()), argument(ENTRIES)]);
     let found = entries(client.run(&request).await?.values)?;
     if found.is_empty() {
         return Err(Error::new(ErrorKind::Unavailable, "the server has just lost its data"));

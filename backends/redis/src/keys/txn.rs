@@ -10,19 +10,19 @@ use kvdb_net::{ByAge, Call};
 use crate::error::unexpected;
 use crate::keys::packed::PackedArray;
 use crate::record::{self, bounds, entry};
-use crate::script::{Request, Values, argument};
+use crate::script::{ScriptRequest, Values, argument};
 
 /// The index of a request's first argument in the script's `ARGV`.
 const FIRST_ARGUMENT: usize = 5;
 
-pub(crate) fn request(txn: &NativeTxn) -> Result<Request> {
+pub(crate) fn request(txn: &NativeTxn) -> Result<ScriptRequest> {
     let mut request = match txn.then.as_slice() {
         _ if !txn.compares.is_empty() || !txn.otherwise.is_empty() => Plan::request(txn)?,
-        [NativeOp::Get { key }] => Request::new("get", vec![key.clone().into_bytes()]),
+        [NativeOp::Get { key }] => ScriptRequest::new("get", vec![key.clone().into_bytes()]),
         [NativeOp::Write(Op::Put { key, value, lease: None, previous })] if !key.is_empty() => {
             let mut arguments = vec![key.clone().into_bytes(), value.clone()];
             arguments.extend(previous.then(|| "previous".into()));
-            Request { call: Call::Write, grows: true, ..Request::new("put", arguments) }
+            ScriptRequest { call: Call::Write, grows: true, ..ScriptRequest::new("put", arguments) }
         }
         _ => Plan::request(txn)?,
     };
@@ -34,15 +34,15 @@ pub(crate) fn request(txn: &NativeTxn) -> Result<Request> {
 struct Plan {
     items: PackedArray,
     /// The request's first argument is reserved for `items`. Values and operands follow.
-    request: Request,
+    request: ScriptRequest,
     skips_recovery_delay: bool,
 }
 
 impl Plan {
-    fn request(txn: &NativeTxn) -> Result<Request> {
+    fn request(txn: &NativeTxn) -> Result<ScriptRequest> {
         let mut plan = Self {
             items: PackedArray::new(),
-            request: Request::new("txn", vec![Bytes::new()]),
+            request: ScriptRequest::new("txn", vec![Bytes::new()]),
             skips_recovery_delay: txn.skips_recovery_delay,
         };
         plan.add_txn(txn, false)?;
@@ -161,18 +161,14 @@ impl Plan {
     }
 }
 
-fn flags<const N: usize>(flags: [(u8, bool); N]) -> Bytes {
-    flags.into_iter().filter_map(|(flag, is_set)| is_set.then_some(flag)).collect()
-}
-
 pub(crate) fn list_arguments(range: &KeyRange, scan: &Scan, by_age: Option<ByAge>) -> [Bytes; 5] {
     let [first, last] = bounds(range);
     let limit = if scan.count_only { 0 } else { scan.limit.unwrap_or(usize::MAX) };
-    let flags = flags([(b'c', scan.count_only || scan.total), (b'k', scan.keys_only), (b'r', scan.reverse)]);
+    let flags = [('c', scan.count_only || scan.total), ('k', scan.keys_only), ('r', scan.reverse)];
+    let flags: String = flags.into_iter().filter_map(|(flag, is_set)| is_set.then_some(flag)).collect();
     let hint =
         |by_age: ByAge| format!("{}{}<={}", if by_age.is_oldest { "o" } else { "" }, by_age.keys, by_age.until.get());
-    let hint = by_age.map(hint).unwrap_or_default();
-    [first, last, argument(limit), argument(scan.page_bytes.max(1)), [&flags, hint.as_bytes()].concat().into()]
+    [first, last, argument(limit), argument(scan.page_bytes.max(1)), (flags + &by_age.map_or_default(hint)).into()]
 }
 
 /// A page as the script returns it.

@@ -4,7 +4,6 @@
 //! leases, detects lost writes, and reveals whether the dedicated connection has fallen silent.
 
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -21,7 +20,7 @@ use crate::connection::link::Link;
 use crate::connection::primary::is_primary;
 use crate::connection::socket::{Connection, SILENCE};
 use crate::keys::log::{self, ENTRIES, LogEntry};
-use crate::script::{Request, Values};
+use crate::script::{ScriptRequest, Values};
 use crate::watch::backlog::{self, BacklogRequest};
 
 /// How much of the log stays in memory. A watch that is further behind reads from the server.
@@ -58,7 +57,7 @@ pub(crate) struct Tick {
 }
 
 pub(crate) async fn tick(client: &Arc<Client>) -> Result<Tick> {
-    let mut reply = client.run(&Request::new("tick", Vec::new())).await?;
+    let mut reply = client.run(&ScriptRequest::new("tick", Vec::new())).await?;
     let oldest = Revision::new(reply.values.number()?);
     Ok(Tick { revision: reply.revision, oldest, next: Duration::from_millis(reply.values.number()?) })
 }
@@ -94,11 +93,10 @@ struct Recent {
 
 impl Recent {
     fn wake(&mut self, is_wanted: impl Fn(&KeyRange) -> bool) {
-        self.readers.retain(|reader| {
-            let reader = reader.upgrade();
-            reader.iter().filter(|reader| is_wanted(&reader.range)).for_each(|reader| reader.woken.notify_one());
-            reader.is_some()
-        });
+        self.readers.retain(|reader| reader.strong_count() > 0);
+        for reader in self.readers.iter().filter_map(Weak::upgrade).filter(|reader| is_wanted(&reader.range)) {
+            reader.woken.notify_one();
+        }
     }
 
     fn add(&mut self, entries: &[Arc<LogEntry>]) -> Result<()> {
@@ -180,16 +178,18 @@ impl Tail {
     async fn run(self: Arc<Self>, client: Arc<Client>, waiting: mpsc::UnboundedReceiver<BacklogRequest>) {
         let mut closed = client.gate.subscribe();
         let following = async {
+            // Serves the watches through the link if the dedicated connection has to wait for the DNS.
+            let polling = async {
+                client.settings.lookups.until_unanswered(1, POLL_INTERVAL).await;
+                self.follow(&client, &self.link.connection, Wait::Poll).await
+            };
             let mut connection = tokio::select! {
                 biased;
                 opened = Connection::open(&client.settings, &self.link.connection.address, is_primary) => opened?,
-                ended = self.poll_during_lookup(&client) => return ended,
+                ended = polling => return ended,
             };
             connection.is_asking = self.link.connection.is_asking;
-            tokio::select! {
-                ended = self.read(&client, &connection, Wait::Block) => ended,
-                ended = self.check(&client, &connection) => ended,
-            }
+            self.follow(&client, &connection, Wait::Block).await
         };
         let error = tokio::select! {
             biased;
@@ -203,16 +203,15 @@ impl Tail {
         recent.wake(|_| true);
     }
 
-    /// Serves the watches through the link if the dedicated connection has to wait for the DNS.
-    async fn poll_during_lookup(&self, client: &Arc<Client>) -> Result<Infallible> {
-        client.settings.lookups.until_unanswered(1, POLL_INTERVAL).await;
+    /// Reads the log on `connection` and ticks, until either fails.
+    async fn follow(&self, client: &Arc<Client>, connection: &Connection, wait: Wait) -> Result<!> {
         tokio::select! {
-            ended = self.read(client, &self.link.connection, Wait::Poll) => ended,
-            ended = self.check(client, &self.link.connection) => ended,
+            ended = self.read(client, connection, wait) => ended,
+            ended = self.check(client, connection) => ended,
         }
     }
 
-    async fn read(&self, client: &Client, connection: &Connection, wait: Wait) -> Result<Infallible> {
+    async fn read(&self, client: &Client, connection: &Connection, wait: Wait) -> Result<!> {
         loop {
             let mut command = cmd("XREAD");
             command.arg("COUNT").arg(ENTRIES);
@@ -227,7 +226,9 @@ impl Tail {
                 let mut stream = streams.array()?;
                 stream.value()?;
                 let entries = log::entries(stream.array()?)?;
-                entries.last().into_iter().for_each(|last| client.saw(&self.link, last.revision));
+                if let Some(last) = entries.last() {
+                    client.saw(&self.link, last.revision);
+                }
                 self.recent.lock().add(&entries)?;
             } else if wait == Wait::Poll {
                 sleep(POLL_INTERVAL).await;
@@ -235,7 +236,7 @@ impl Tail {
         }
     }
 
-    async fn check(&self, client: &Arc<Client>, connection: &Connection) -> Result<Infallible> {
+    async fn check(&self, client: &Arc<Client>, connection: &Connection) -> Result<!> {
         let unavailable = |message| Err(Error::new(ErrorKind::Unavailable, message));
         let mut announced = Instant::now();
         let mut used = Instant::now();
