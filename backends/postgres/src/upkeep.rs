@@ -1,4 +1,4 @@
-//! A handle's background task. While there are watches, it listens for notifications, or polls behind a pooler. One client of
+//! A handle's background tasks. While there are watches, one listens for notifications, and another polls behind a pooler. One client of
 //! the store is also *on duty*: it ends expired leases and deletes history that can no longer be read.
 //!
 //! The client on duty periodically writes its id to the store, and another client takes over when those writes stop (see
@@ -51,7 +51,10 @@ fn spawn_until_closed(client: &Client, task: impl Future<Output = ()> + Send + '
 async fn keep_running(client: Arc<Client>) {
     let mut backoff = backoff();
     let mut upkeep = Upkeep { client: rand::random_range(0..1 << 16), ..Upkeep::default() };
-    while !upkeep.run(&client).await.is_err_and(|error| error == ErrorKind::Closed) {
+    loop {
+        if upkeep.run(&client).await.is_err_and(|error| error == ErrorKind::Closed) {
+            return;
+        }
         upkeep.may_be_replaced = true;
         backoff.pause().await;
     }

@@ -93,7 +93,11 @@ impl Values {
 
     /// Calls `read` until no value is left, and collects its results.
     pub(crate) fn read_all<T>(mut self, mut read: impl FnMut(&mut Self) -> Result<T>) -> Result<Vec<T>> {
-        std::iter::from_fn(|| (!self.is_empty()).then(|| read(&mut self))).collect()
+        let mut all = Vec::new();
+        while !self.is_empty() {
+            all.push(read(&mut self)?);
+        }
+        Ok(all)
     }
 
     pub(crate) fn value(&mut self) -> Result<Value> {

@@ -175,13 +175,16 @@ async fn exchange(client: Arc<Client>, link: Arc<Link>, jobs: Vec<Job>) {
     if is_watched && !watched && link.is_direct {
         notify();
     }
-    let mut flushed = Ok(Vec::new());
+    let mut lost = None;
+    let mut life = None;
     if !is_on_disk {
         published.as_mut().await;
-        flushed = published.take_output().unwrap_or(flushed);
+        match published.take_output() {
+            Some(Ok(rows)) => life = rows.first().and_then(|row| row.number),
+            Some(Err(source)) => lost = Some(error(Kind::Write, source)),
+            None => {}
+        }
     }
-    let life = flushed.as_ref().ok().and_then(|rows| rows.first()?.number);
-    let lost = flushed.err().map(|source| error(Kind::Write, source));
     if is_watched && !link.is_direct {
         notify();
     }

@@ -1,4 +1,4 @@
-//! Converts batches and transactions to the arguments of the function `write`, and its rows to results.
+//! Converts transactions to the arguments of the function `write`, and its rows to results. A lone put calls `put` instead.
 
 use std::collections::HashMap;
 use std::time::Duration;

@@ -93,10 +93,13 @@ struct Recent {
 
 impl Recent {
     fn wake(&mut self, is_wanted: impl Fn(&KeyRange) -> bool) {
-        self.readers.retain(|reader| reader.strong_count() > 0);
-        for reader in self.readers.iter().filter_map(Weak::upgrade).filter(|reader| is_wanted(&reader.range)) {
-            reader.woken.notify_one();
-        }
+        self.readers.retain(|reader| {
+            let Some(reader) = reader.upgrade() else { return false };
+            if is_wanted(&reader.range) {
+                reader.woken.notify_one();
+            }
+            true
+        });
     }
 
     fn add(&mut self, entries: &[Arc<LogEntry>]) -> Result<()> {
