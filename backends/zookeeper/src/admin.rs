@@ -3,65 +3,30 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use futures_util::future::{join_all, select_ok};
-use futures_util::stream::FuturesUnordered;
-use futures_util::{FutureExt, StreamExt};
+use futures_util::future::join_all;
 use kvdb_core::{AdminReply, AdminRequest, Capabilities, Error, ErrorKind, MemberInfo, Result, Revision};
-use kvdb_net::{Call, Endpoint, invalid};
+use kvdb_net::{Call, Endpoint};
 use tokio::time::timeout;
 
-use crate::backend::Shared;
-use crate::client::{Settings, reply};
+use crate::connection::client::{Settings, reply};
+use crate::connection::status::{Server, Status, servers, status, status_of};
+use crate::state::Ensemble;
 
 /// How long to wait for a server's reply if the request sets no limit.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(2);
 
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Server {
-    pub(crate) id: u64,
-    host: String,
-    pub(crate) peer: String,
-    observer: bool,
-    client: Option<Endpoint>,
-}
-
-/// What a server returns for `srvr`.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Status {
-    pub(crate) version: String,
-    mode: String,
-    pub(crate) zxid: u64,
-    nodes: Option<u64>,
-}
-
-impl Status {
-    pub(crate) fn is_standalone(&self) -> bool {
-        self.mode == "standalone"
-    }
-
-    fn is_read_only(&self) -> bool {
-        self.mode == "read-only"
-    }
-
-    /// The first two numbers of the version, if the server returned one.
-    pub(crate) fn release(&self) -> Option<(u32, u32)> {
-        let mut numbers = self.version.split('.').map(str::parse);
-        Some((numbers.next()?.ok()?, numbers.next()?.ok()?))
-    }
-}
-
-pub(crate) async fn admin(shared: &Shared, request: &AdminRequest) -> Result<AdminReply> {
+pub(crate) async fn admin(ensemble: &Ensemble, request: &AdminRequest) -> Result<AdminReply> {
     match request {
         AdminRequest::ListMembers { within } => {
-            members(shared, within.unwrap_or(DEFAULT_TIMEOUT)).await.map(AdminReply::Members)
+            members(ensemble, within.unwrap_or(DEFAULT_TIMEOUT)).await.map(AdminReply::Members)
         }
         _ if request.needs() == Capabilities::USERS => Err(Error::unsupported(Capabilities::USERS)),
-        AdminRequest::Endpoints => Ok(AdminReply::Endpoints(shared.endpoints())),
+        AdminRequest::Endpoints => Ok(AdminReply::Endpoints(ensemble.endpoints())),
         // Leases and open watches keep their old endpoints until their sessions end.
         AdminRequest::SetEndpoints(endpoints) => {
-            shared.sessions.settings.set_endpoints(endpoints)?;
-            shared.sessions.set_standalone(false);
-            shared.sessions.close();
+            ensemble.sessions.settings.set_endpoints(endpoints)?;
+            ensemble.sessions.set_standalone(false);
+            ensemble.sessions.close();
             Ok(AdminReply::Done)
         }
         // The log is purged by the servers themselves.
@@ -75,11 +40,11 @@ pub(crate) async fn admin(shared: &Shared, request: &AdminRequest) -> Result<Adm
 
 /// Queries the servers in the ensemble's configuration. Falls back to the endpoints if the configuration is empty (a
 /// standalone server) or TLS is in use (the configuration has no TLS ports).
-async fn members(shared: &Shared, within: Duration) -> Result<BTreeMap<u64, MemberInfo>> {
-    let settings = &shared.sessions.settings;
+async fn members(ensemble: &Ensemble, within: Duration) -> Result<BTreeMap<u64, MemberInfo>> {
+    let settings = &ensemble.sessions.settings;
     let mut configured = Vec::new();
     if !settings.dialer.uses_tls() {
-        match shared.sessions.client().await {
+        match ensemble.sessions.client().await {
             Ok(client) => {
                 let (text, _) = reply(Call::Read, client.get_data("/zookeeper/config")).await?;
                 configured = servers(&String::from_utf8_lossy(&text));
@@ -89,7 +54,7 @@ async fn members(shared: &Shared, within: Duration) -> Result<BTreeMap<u64, Memb
             Err(error) => return Err(error),
         }
     }
-    let _asking = shared.asking.lock().await;
+    let _asking = ensemble.sessions.asking.lock().await;
     locate(settings, &mut configured, within).await;
     let mut members: Vec<Member> = configured.iter().map(Member::configured).collect();
     if members.is_empty() {
@@ -194,118 +159,4 @@ async fn server_id(settings: &Settings, endpoint: &Endpoint, limit: Duration) ->
     let id = link.greeting.id.cast_unsigned() >> 56;
     link.close().await;
     Some(id)
-}
-
-/// Parses lines of the form `server.1=host:peer:election:participant;client-host:client-port`.
-pub(crate) fn servers(config: &str) -> Vec<Server> {
-    let server = |line: &str| {
-        let (id, rest) = line.strip_prefix("server.")?.split_once('=')?;
-        let (peers, client) = rest.split_once(';').map_or((rest, None), |(peers, client)| (peers, Some(client)));
-        let (peer, role) = match peers.rsplit_once(':')? {
-            (peer, role @ ("participant" | "observer")) => (peer, role),
-            _ => (peers, "participant"),
-        };
-        let own_host = peer.rsplitn(3, ':').nth(2)?;
-        let client = client.and_then(|client| {
-            let (host, port) = client.rsplit_once(':').unwrap_or(("", client));
-            // A server that listens on all addresses is reached at the address that its peers use.
-            let host = if matches!(host, "" | "0.0.0.0" | "[::]" | "0:0:0:0:0:0:0:0") { own_host } else { host };
-            let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
-            Some(Endpoint { host, port: port.parse().ok()?, tls: false })
-        });
-        let host = own_host.trim_matches(['[', ']']).to_owned();
-        Some(Server { id: id.parse().ok()?, host, peer: peer.to_owned(), observer: role == "observer", client })
-    };
-    config.lines().filter_map(|line| server(line.trim())).collect()
-}
-
-fn status_of(reply: &str) -> Option<Status> {
-    let value = |name: &str| reply.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
-    let mode = value("Mode:")?.to_owned();
-    let version = value("Zookeeper version:").unwrap_or_default();
-    let zxid = value("Zxid:").and_then(|zxid| u64::from_str_radix(zxid.strip_prefix("0x")?, 16).ok());
-    let nodes = value("Node count:").and_then(|count| count.parse().ok());
-    Some(Status { version: plain(version), mode, zxid: zxid.unwrap_or_default(), nodes })
-}
-
-/// Returns `3.9.3` for `3.9.3-c26634f34490bb0ea7a09cc51e05ede3b4e320ee, built on 2024-10-17 23:21 UTC`.
-fn plain(version: &str) -> String {
-    version.split(['-', ',', ' ']).next().unwrap_or_default().to_owned()
-}
-
-/// Returns the status of the first server that replies.
-pub(crate) async fn status(settings: &Settings) -> Result<Status> {
-    let endpoints = settings.endpoints();
-    let ask = |endpoint| {
-        let asking = settings.dialer.command(endpoint, "srvr", settings.dial_timeout);
-        asking.boxed()
-    };
-    let (reply, _) = select_ok(endpoints.iter().map(ask)).await?;
-    Ok(status_of(&reply).unwrap_or_default())
-}
-
-/// Returns the servers' newest zxid, stopping early once it reaches `enough`. Returns `None` if a server reports no zxid.
-pub(crate) async fn newest_zxid(shared: &Shared, enough: Revision) -> Option<Revision> {
-    let _asking = shared.asking.lock().await;
-    let settings = &shared.sessions.settings;
-    let endpoints = settings.endpoints();
-    let mut replies = FuturesUnordered::new();
-    for endpoint in &endpoints {
-        replies.push(settings.dialer.command(endpoint, "srvr", settings.dial_timeout));
-    }
-    let mut newest = Revision::new(shared.sessions.seen().cast_unsigned());
-    while newest < enough
-        && let Some(reply) = replies.next().await
-    {
-        newest = newest.max(Revision::new(status_of(&reply.ok()?)?.zxid));
-    }
-    Some(newest)
-}
-
-/// Returns the version of the first endpoint's server.
-///
-/// # Errors
-/// `Unavailable` if it does not reply within `limit`, `InvalidConfig` if `srvr` is switched off.
-pub(crate) async fn version(settings: &Settings, limit: Duration) -> Result<String> {
-    let Some(endpoint) = settings.endpoints().into_iter().next() else {
-        return Err(invalid("there is no endpoint"));
-    };
-    let reply = settings.dialer.command(&endpoint, "srvr", limit).await?;
-    let version = reply.lines().find_map(|line| line.strip_prefix("Zookeeper version:"));
-    version
-        .map(|version| plain(version.trim()))
-        .filter(|version| !version.is_empty())
-        .ok_or_else(|| invalid("the server returns no version: `4lw.commands.whitelist` must have `srvr`"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_configuration_names_its_servers() {
-        let text = "server.1=10.0.0.1:2888:3888:participant;0.0.0.0:2181\n\
-                    server.2=[::1]:2888:3888:observer;[::2]:2182\nserver.3=h:1:2\nversion=0\n";
-        let found = servers(text);
-        let endpoint = |host: &str, port| Some(Endpoint { host: host.to_owned(), port, tls: false });
-        assert_eq!(
-            found.iter().map(|server| (server.id, server.observer)).collect::<Vec<_>>(),
-            [(1, false), (2, true), (3, false)]
-        );
-        assert_eq!(found[0].client, endpoint("10.0.0.1", 2181));
-        assert_eq!((found[1].client.clone(), &*found[1].peer), (endpoint("::2", 2182), "[::1]:2888:3888"));
-        assert_eq!(found[2].client, None);
-        assert_eq!(servers("version=0"), []);
-    }
-
-    #[test]
-    fn a_status_is_read_by_its_lines() {
-        let reply = "Zookeeper version: 3.9.3-c26634f, built on 2024\nLatency min/avg/max: 0/0/0\nZxid: 0x10000001a\n\
-                    Mode: follower\nNode count: 5\n";
-        let status = Status { version: "3.9.3".into(), mode: "follower".into(), zxid: 0x1_0000_001a, nodes: Some(5) };
-        assert_eq!(status.release(), Some((3, 9)));
-        assert_eq!(status_of(reply), Some(status));
-        assert_eq!(Status::default().release(), None);
-        assert_eq!(status_of("This ZooKeeper instance is not currently serving requests"), None);
-    }
 }

@@ -1,4 +1,3 @@
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -6,23 +5,22 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures_core::stream::BoxStream;
 use futures_util::future::join3;
-use kvdb_core::backend::{Domains, Extras, Facts, Gate, LeaseLag, PortworxLocks, check_batch, details};
+use kvdb_core::backend::{Domains, Extras, Facts, LeaseLag, PortworxLocks, details};
 use kvdb_core::registry::{BackendFactory, Registration};
 use kvdb_core::{
     AdminReply, AdminRequest, Backend, Batch, Capabilities, Error, ErrorKind, Feed, Fetched, Key, KeyRange, LeaseId,
     Limits, Options, Outcome, Page, Read, Result, Retry, Scan, WatchSpec,
 };
-use kvdb_net::Endpoint;
-use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
-use crate::client::{Sessions, Settings};
 use crate::config::{REQUEST_BYTES, ZooKeeperConfig};
-use crate::inheritance::Acls;
-use crate::layout::Layout;
-use crate::lease::{self, Leases};
-use crate::{admin, portworx, watch};
+use crate::connection::client::Settings;
+use crate::connection::status;
+use crate::lock_queues::WaiterQueues;
+use crate::state::Ensemble;
+use crate::znode::layout::Layout;
+use crate::{admin, lease, portworx, watch};
 
 const CAPABILITIES: Capabilities = Capabilities::LEASES
     .union(Capabilities::ATOMIC_LIST)
@@ -52,14 +50,14 @@ kvdb_core::inventory::submit! { Registration(&FACTORY) }
 async fn connect(endpoints: Vec<String>, options: Options) -> Result<Arc<dyn Backend>> {
     let mut config = ZooKeeperConfig::read(&options)?;
     if options.get("compat") == Some("portworx") && options.get("layout").is_none() {
-        config.layout = crate::Layout::Plain;
+        config.layout = Layout::Plain;
     }
     if options.get("lock_layout") == Some("portworx") {
         portworx::check(config.layout)?;
     }
     let settings = Settings::new(&endpoints, &config)?;
     let backend = ZooKeeperBackend::start(settings).await?;
-    backend.shared.gate.observe(&options);
+    backend.ensemble.gate.observe(&options);
     Ok(Arc::new(backend))
 }
 
@@ -77,7 +75,7 @@ async fn version(endpoint: String, options: Options) -> Result<String> {
     let config = ZooKeeperConfig::read(&options)?;
     let endpoints: Vec<String> = Some(endpoint).filter(|endpoint| !endpoint.is_empty()).into_iter().collect();
     let settings = Settings::new(&endpoints, &config)?;
-    let asking = admin::version(&settings, kvdb_net::timeout(&options, DEFAULT_TIMEOUT)?);
+    let asking = status::version(&settings, kvdb_net::timeout(&options, DEFAULT_TIMEOUT)?);
     settings.dialer.lookups.within_timeout(&options, asking).await
 }
 
@@ -87,55 +85,9 @@ async fn version(endpoint: String, options: Options) -> Result<String> {
 /// library did not create are not keys, unless the layout is plain.
 #[derive(Debug)]
 pub struct ZooKeeperBackend {
-    shared: Arc<Shared>,
+    ensemble: Arc<Ensemble>,
+    queues: WaiterQueues,
     reaper: AbortHandle,
-}
-
-/// State shared by calls, watches and the lease reaper. `bounds` and `domains` are never locked across an await.
-#[derive(Debug)]
-pub(crate) struct Shared {
-    pub(crate) sessions: Sessions,
-    pub(crate) gate: Gate,
-    pub(crate) leases: Arc<Leases>,
-    pub(crate) acls: Acls,
-    /// The znodes of the domains that this backend serves.
-    pub(crate) domains: Mutex<BTreeSet<String>>,
-    /// Held while a call has extra connections open, so that a burst of calls does not open many.
-    pub(crate) asking: tokio::sync::Mutex<()>,
-    /// The session timeout bounds, or `None` until a server has reported them.
-    bounds: Mutex<Option<(Duration, Duration)>>,
-}
-
-impl Shared {
-    /// Returns the minimum and maximum session timeout, asking the servers if they are not cached yet.
-    pub(crate) async fn bounds(&self) -> Result<(Duration, Duration)> {
-        if let Some(bounds) = self.known_bounds() {
-            return Ok(bounds);
-        }
-        let _asking = self.asking.lock().await;
-        match self.known_bounds() {
-            Some(bounds) => Ok(bounds),
-            None => self.probe_bounds().await,
-        }
-    }
-
-    pub(crate) fn known_bounds(&self) -> Option<(Duration, Duration)> {
-        *self.bounds.lock()
-    }
-
-    pub(crate) fn layout(&self) -> Layout {
-        self.sessions.settings.layout
-    }
-
-    pub(crate) fn endpoints(&self) -> Vec<String> {
-        self.sessions.settings.endpoints().iter().map(Endpoint::authority).collect()
-    }
-
-    pub(crate) async fn probe_bounds(&self) -> Result<(Duration, Duration)> {
-        let bounds = self.sessions.settings.ask_bounds().await?;
-        *self.bounds.lock() = Some(bounds);
-        Ok(bounds)
-    }
 }
 
 impl ZooKeeperBackend {
@@ -150,17 +102,9 @@ impl ZooKeeperBackend {
     }
 
     async fn start(settings: Settings) -> Result<Self> {
-        let shared = Arc::new(Shared {
-            sessions: Sessions::new(settings),
-            gate: Gate::default(),
-            leases: Arc::default(),
-            acls: Acls::default(),
-            domains: Mutex::default(),
-            asking: tokio::sync::Mutex::default(),
-            bounds: Mutex::default(),
-        });
-        let settings = &shared.sessions.settings;
-        let asking = join3(shared.probe_bounds(), admin::status(settings), shared.sessions.client());
+        let ensemble = Arc::new(Ensemble::new(settings));
+        let settings = &ensemble.sessions.settings;
+        let asking = join3(ensemble.probe_bounds(), status::status(settings), ensemble.sessions.client());
         let status = tokio::select! {
             biased;
             (bounds, status, session) = asking => {
@@ -172,35 +116,25 @@ impl ZooKeeperBackend {
                 status.unwrap_or_default()
             }
             // The first call waits for the DNS instead.
-            _ = settings.dialer.lookups.until_unanswered(1, settings.dial_timeout) => admin::Status::default(),
+            _ = settings.dialer.lookups.until_unanswered(1, settings.dial_timeout) => status::Status::default(),
         };
         match status.release() {
             Some(release) if release < (3, 6) => return Err(too_old(&status.version)),
-            Some(release) if release < (3, 9) => shared.sessions.note_undated_events(),
+            Some(release) if release < (3, 9) => ensemble.sessions.note_undated_events(),
             _ => {}
         }
-        shared.sessions.set_standalone(status.is_standalone());
+        ensemble.sessions.set_standalone(status.is_standalone());
         // Ensures that the handle's first revisions are not lower than those of earlier writes.
-        shared.sessions.note(status.zxid.cast_signed());
-        let reaper = tokio::spawn(lease::reap(Arc::downgrade(&shared))).abort_handle();
-        Ok(Self { shared, reaper })
-    }
-
-    pub(crate) fn open_shared(&self) -> Result<&Arc<Shared>> {
-        self.shared.gate.check().map(|()| &self.shared)
-    }
-
-    /// Also checks a batch against the limits.
-    pub(crate) fn open_for(&self, batch: &Batch) -> Result<&Arc<Shared>> {
-        let shared = self.open_shared()?;
-        check_batch(batch, &self.limits()).map(|()| shared)
+        ensemble.sessions.note(status.zxid.cast_signed());
+        let reaper = tokio::spawn(lease::reap(Arc::downgrade(&ensemble))).abort_handle();
+        Ok(Self { queues: WaiterQueues(Arc::clone(&ensemble)), ensemble, reaper })
     }
 
     fn shut(&self) {
-        self.shared.gate.close();
+        self.ensemble.gate.close();
         self.reaper.abort();
-        self.shared.leases.close();
-        self.shared.sessions.close();
+        self.ensemble.leases.close();
+        self.ensemble.sessions.close();
     }
 }
 
@@ -219,54 +153,55 @@ impl Drop for ZooKeeperBackend {
 #[async_trait]
 impl Backend for ZooKeeperBackend {
     fn capabilities(&self) -> Capabilities {
-        match self.shared.layout() {
+        match self.ensemble.layout() {
             Layout::Native => CAPABILITIES,
             Layout::Plain => CAPABILITIES | Capabilities::PORTWORX_LOCKS,
         }
     }
 
     fn limits(&self) -> Limits {
-        ZooKeeperConfig::limits(self.shared.known_bounds(), self.shared.sessions.settings.request_bytes)
+        self.ensemble.limits()
     }
 
     async fn get(&self, key: &Key, read: &Read) -> Result<Fetched> {
-        let shared = self.open_shared()?;
-        shared.sessions.settings.authorized(|| shared.get(key, read)).await
+        let ensemble = self.ensemble.open()?;
+        ensemble.sessions.settings.authorized(|| ensemble.get(key, read)).await
     }
 
     async fn get_together(&self, keys: &[Key]) -> Result<Option<Vec<Fetched>>> {
-        let shared = self.open_shared()?;
-        shared.sessions.settings.authorized(|| shared.get_together(keys)).await
+        let ensemble = self.ensemble.open()?;
+        ensemble.sessions.settings.authorized(|| ensemble.get_together(keys)).await
     }
 
     fn list(&self, range: &KeyRange, scan: &Scan) -> BoxStream<'static, Result<Page>> {
-        let (shared, range, scan) = (Arc::clone(&self.shared), range.clone(), scan.clone());
+        let (ensemble, range, scan) = (Arc::clone(&self.ensemble), range.clone(), scan.clone());
         kvdb_net::list(async move {
-            shared.gate.check()?;
-            shared.sessions.settings.authorized(|| shared.list(&range, &scan)).await
+            ensemble.gate.check()?;
+            ensemble.sessions.settings.authorized(|| ensemble.list(&range, &scan)).await
         })
     }
 
     async fn commit(&self, batch: &Batch) -> Result<Outcome> {
-        let shared = self.open_for(batch)?;
-        Ok(shared.sessions.settings.authorized(|| shared.commit(batch, None)).await?.outcome)
+        let ensemble = &self.ensemble;
+        ensemble.admit(batch)?;
+        Ok(ensemble.sessions.settings.authorized(|| ensemble.commit(batch, None)).await?.outcome)
     }
 
     async fn watch(&self, spec: &WatchSpec) -> Result<Feed> {
-        let shared = self.open_shared()?;
-        shared.sessions.settings.authorized(|| watch::open(shared, spec)).await
+        let ensemble = self.ensemble.open()?;
+        ensemble.sessions.settings.authorized(|| watch::open(ensemble, spec)).await
     }
 
     async fn grant(&self, ttl: Duration) -> Result<(LeaseId, Duration)> {
-        self.open_shared()?.grant(ttl).await
+        self.ensemble.open()?.grant(ttl).await
     }
 
     async fn keep_alive(&self, lease: &LeaseId) -> Result<Duration> {
-        self.open_shared()?.keep_alive(lease).await
+        self.ensemble.open()?.keep_alive(lease).await
     }
 
     async fn revoke(&self, lease: &LeaseId) -> Result<()> {
-        self.open_shared()?.revoke(lease).await
+        self.ensemble.open()?.revoke(lease).await
     }
 
     /// A session runs fewer writes concurrently, but a handle with leases has several sessions.
@@ -278,7 +213,7 @@ impl Backend for ZooKeeperBackend {
         Extras {
             domains: Some(self),
             lease_lag: Some(self),
-            lock_queues: Some(self),
+            lock_queues: Some(&self.queues),
             portworx_locks: Some(self),
             ..Extras::default()
         }
@@ -286,26 +221,26 @@ impl Backend for ZooKeeperBackend {
 
     /// Lists members, and reads and replaces the endpoints. Everything else is `Unsupported`.
     async fn admin(&self, request: &AdminRequest) -> Result<AdminReply> {
-        admin::admin(self.open_shared()?, request).await
+        admin::admin(self.ensemble.open()?, request).await
     }
 
     fn details(&self) -> Vec<(&'static str, String)> {
-        let keyspace = match self.shared.layout() {
+        let keyspace = match self.ensemble.layout() {
             Layout::Native => "layout=native",
             Layout::Plain => "layout=plain",
         };
         let mut details = vec![
-            (details::ENDPOINTS, self.shared.endpoints().join(",")),
+            (details::ENDPOINTS, self.ensemble.endpoints().join(",")),
             (details::KEYSPACE, keyspace.to_owned()),
             (details::PORTWORX_LOCKS_BLOCK_KEYS, true.to_string()),
         ];
-        details.extend((self.shared.layout() == Layout::Plain).then(|| (details::KEYS_FORM_TREE, true.to_string())));
+        details.extend((self.ensemble.layout() == Layout::Plain).then(|| (details::KEYS_FORM_TREE, true.to_string())));
         details
     }
 
     async fn close(&self) -> Result<()> {
         // Keys that are not deleted in time disappear when their session expires.
-        let _ = timeout(self.shared.sessions.settings.dial_timeout, self.shared.leases.deleted()).await;
+        let _ = timeout(self.ensemble.sessions.settings.dial_timeout, self.ensemble.leases.deleted()).await;
         self.shut();
         Ok(())
     }
@@ -313,14 +248,14 @@ impl Backend for ZooKeeperBackend {
 
 impl LeaseLag for ZooKeeperBackend {
     fn lease_lag(&self, ttl: Duration) -> Duration {
-        self.shared.lease_lag(ttl)
+        self.ensemble.lease_lag(ttl)
     }
 }
 
 impl Domains for ZooKeeperBackend {
     fn note_domain(&self, domain: &str) {
-        if let Ok(znode) = self.shared.layout().directory(format!("{domain}/").as_bytes()) {
-            self.shared.domains.lock().insert(znode);
+        if let Ok(znode) = self.ensemble.layout().directory(format!("{domain}/").as_bytes()) {
+            self.ensemble.domains.lock().insert(znode);
         }
     }
 }

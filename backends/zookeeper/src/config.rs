@@ -6,7 +6,7 @@ use kvdb_core::{Limits, Options, Result, Secret};
 use kvdb_net::{TlsOptions, invalid};
 use serde::{Deserialize, Deserializer, de};
 
-use crate::layout::Layout;
+use crate::znode::layout::Layout;
 
 /// The default for the servers' `jute.maxbuffer`, which limits the request size. A longer request closes the connection.
 pub(crate) const REQUEST_BYTES: usize = 0xf_ffff;

@@ -1,12 +1,83 @@
 //! Maps errors from ZooKeeper to kvdb errors.
 
+use std::fmt;
 use std::time::Duration;
 
 use kvdb_core::{Error, ErrorKind, Retry};
 use kvdb_net::{Call, ConnectError, Effect, Failure};
 
 use crate::config::{AuthScheme, REQUEST_BYTES};
-use crate::wire::Cause;
+
+/// Why a request has failed. Most variants are codes of `KeeperException`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Cause {
+    /// The session had no connection, so the request never left this process.
+    NotSent,
+    /// The connection ended before the reply.
+    ConnectionLoss,
+    /// The server was silent for too long, so the client has ended the connection.
+    Silence,
+    /// The reply is not what the protocol prescribes.
+    Malformed,
+    SessionExpired,
+    SessionMoved,
+    Throttled,
+    NotReadOnly,
+    NoAuth,
+    AuthFailed,
+    InvalidAcl,
+    QuotaExceeded,
+    NotEmpty,
+    NoChildrenForEphemerals,
+    NoNode,
+    NodeExists,
+    BadVersion,
+    EphemeralOnLocalSession,
+    Unimplemented,
+    BadArguments,
+    Marshalling,
+    Other(i32),
+}
+
+impl Cause {
+    /// Converts the error code of a reply, in which 0 means success.
+    pub(crate) const fn check(code: i32) -> Result<(), Self> {
+        Err(match code {
+            0 => return Ok(()),
+            -4 => Self::ConnectionLoss,
+            -5 => Self::Marshalling,
+            -6 => Self::Unimplemented,
+            -8 => Self::BadArguments,
+            -101 => Self::NoNode,
+            -102 => Self::NoAuth,
+            -103 => Self::BadVersion,
+            -108 => Self::NoChildrenForEphemerals,
+            -110 => Self::NodeExists,
+            -111 => Self::NotEmpty,
+            -112 => Self::SessionExpired,
+            -114 => Self::InvalidAcl,
+            // The second code means that the server requires a login.
+            -115 | -124 => Self::AuthFailed,
+            -118 => Self::SessionMoved,
+            -119 => Self::NotReadOnly,
+            -120 => Self::EphemeralOnLocalSession,
+            -125 => Self::QuotaExceeded,
+            -127 => Self::Throttled,
+            code => Self::Other(code),
+        })
+    }
+}
+
+impl fmt::Display for Cause {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Other(code) => write!(f, "ZooKeeper error {code}"),
+            named => write!(f, "{named:?}"),
+        }
+    }
+}
+
+impl std::error::Error for Cause {}
 
 pub(crate) fn explain(call: Call, cause: Cause) -> Error {
     use Effect::{NotDone, Refused, Unknown, Unreadable};

@@ -2,38 +2,21 @@
 //!
 //! The ZooKeeper backend of kvdb.
 
-mod acl;
 mod admin;
-mod anchor;
 mod backend;
-mod budget;
-mod client;
-mod commit;
 mod config;
+mod connection;
 mod conventions;
-mod counters;
-mod ephemerals;
 mod error;
-mod identity;
-mod inheritance;
-mod layout;
+mod keys;
 mod lease;
-mod list;
 mod lock_queues;
-mod login;
-mod multi_read;
-mod parents;
-mod path;
-mod pending;
-mod plan;
 mod portworx;
-mod read;
-mod silence;
-mod view;
+mod state;
 mod watch;
-mod wire;
+mod znode;
 
 pub use backend::{FACTORY, ZooKeeperBackend};
 pub use config::{AuthScheme, ZooKeeperConfig};
 pub use conventions::CONVENTIONS;
-pub use layout::Layout;
+pub use znode::layout::Layout;

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use kvdb_core::{Error, Key, Result};
 use kvdb_net::invalid;
 
-use crate::layout::Layout;
+use crate::znode::layout::Layout;
 
 /// Fails unless the layout stores keys as the Go library does.
 pub(crate) fn check(layout: Layout) -> Result<()> {

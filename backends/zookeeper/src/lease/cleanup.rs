@@ -7,16 +7,15 @@ use kvdb_net::backoff;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
-use super::Lease;
-use super::session::Session;
-use crate::backend::Shared;
-use crate::ephemerals;
-use crate::multi_read::{Found, NodeRead, read_nodes};
-use crate::wire::State;
+use crate::connection::wire::State;
+use crate::keys::multi_read::{Found, NodeRead, read_nodes};
+use crate::state::Ensemble;
+use crate::state::leases::session::Session;
+use crate::state::leases::{Lease, ephemerals};
 
 const KEYS_AT_ONCE: usize = 64;
 
-impl Shared {
+impl Ensemble {
     /// Deletes the keys that are still attached to a removed lease, up to 64 in one step. If the session ends first,
     /// the servers delete the rest.
     pub(super) async fn delete_keys(&self, lease: &Lease) {
@@ -100,12 +99,12 @@ impl Shared {
 /// A restore brings back keys that this handle has deleted and forgotten, and they live as long as the session does
 /// (contract 8.17). A restore always breaks the connection, so this checks only after a reconnection and costs a healthy
 /// session nothing.
-pub(super) async fn sweep(shared: Weak<Shared>, session: Weak<Session>, mut states: watch::Receiver<State>) {
+pub(super) async fn sweep(ensemble: Weak<Ensemble>, session: Weak<Session>, mut states: watch::Receiver<State>) {
     while states.changed().await.is_ok() {
         let mut backoff = backoff();
         while *states.borrow_and_update() == State::Connected {
-            let Some((shared, session)) = shared.upgrade().zip(session.upgrade()) else { return };
-            match shared.delete_strays(&session).await {
+            let Some((ensemble, session)) = ensemble.upgrade().zip(session.upgrade()) else { return };
+            match ensemble.delete_strays(&session).await {
                 Err(error) if error.retry() != Retry::Never => backoff.pause().await,
                 _ => break,
             }
@@ -114,9 +113,9 @@ pub(super) async fn sweep(shared: Weak<Shared>, session: Weak<Session>, mut stat
 }
 
 /// Ends leases at their deadlines until the handle is dropped.
-pub(crate) async fn reap(shared: Weak<Shared>) {
+pub(crate) async fn reap(ensemble: Weak<Ensemble>) {
     loop {
-        let Some(alive) = shared.upgrade() else { return };
+        let Some(alive) = ensemble.upgrade() else { return };
         let deleting = Arc::new(Arc::clone(&alive.leases.deleting).read_owned().await);
         let now = Instant::now();
         let (mut due, mut next) = (Vec::new(), None);
@@ -129,9 +128,9 @@ pub(crate) async fn reap(shared: Weak<Shared>) {
             }
         }
         for lease in due.into_iter().filter_map(|number| alive.leases.take(number)) {
-            let (shared, deleting) = (Arc::clone(&alive), Arc::clone(&deleting));
+            let (ensemble, deleting) = (Arc::clone(&alive), Arc::clone(&deleting));
             tokio::spawn(async move {
-                shared.delete_keys(&lease).await;
+                ensemble.delete_keys(&lease).await;
                 drop(deleting);
             });
         }
