@@ -8,7 +8,7 @@ use kvdb_net::Call;
 use serde::Deserialize;
 use tokio::time::timeout;
 
-use crate::client::{Client, Request};
+use crate::connection::{Client, Request};
 use crate::error::silent;
 use crate::protocol::origin::HEALTH;
 

@@ -14,19 +14,19 @@ use kvdb_core::{
 use kvdb_net::invalid;
 use tokio::sync::Semaphore;
 
-use crate::client::Client;
-use crate::client::api::Item;
-use crate::client::budget::OWN_QUERIES;
 use crate::config::ConsulConfig;
-use crate::keys::omitted::Acls;
+use crate::connection::Client;
+use crate::connection::api::Item;
+use crate::connection::budget::OWN_QUERIES;
 use crate::protocol::marker::Depth;
 use crate::protocol::sizes::Sizes;
+use crate::state::acls::Acls;
 use crate::state::key_cache::KeyCache;
 use crate::state::last_index::LastIndex;
 use crate::state::returned::Returned;
 use crate::state::sessions::{OwnSessions, SessionNode};
 use crate::state::waiters::SharedQueries;
-use crate::state::{Shared, ttl_bounds};
+use crate::state::{Cluster, ttl_bounds};
 use crate::{admin, lock_delay, watch};
 
 const CAPABILITIES: Capabilities = Capabilities::LEASES
@@ -78,9 +78,9 @@ fn with_batching(backend: ConsulBackend, config: &ConsulConfig) -> Arc<dyn Backe
     if !config.batch {
         return Arc::new(backend);
     }
-    let shared = Arc::clone(&backend.0);
+    let cluster = Arc::clone(&backend.0);
     kvdb_net::batched(Arc::new(backend), config.max_txn_ops, move |key, fetched| {
-        shared.queries.sightings.note(&KeyRange::single(key.clone()), fetched.revision, fetched.entry.as_slice());
+        cluster.queries.sightings.note(&KeyRange::single(key.clone()), fetched.revision, fetched.entry.as_slice());
     })
 }
 
@@ -96,7 +96,7 @@ async fn version(endpoint: String, options: Options) -> Result<String> {
 /// default, and each lease is a session. Requests go to one agent as long as it replies. The handle caches the last
 /// known state of keys, but only to save requests.
 #[derive(Debug)]
-pub struct ConsulBackend(Arc<Shared>);
+pub struct ConsulBackend(Arc<Cluster>);
 
 impl ConsulBackend {
     /// Opens a handle for these agents (`127.0.0.1:8500` if none are given), waiting up to 2 s for the servers' TTL
@@ -120,7 +120,7 @@ impl ConsulBackend {
         let bounds = tokio::time::timeout(DEFAULT_TIMEOUT, ttl_bounds::read(&client, config.datacenter.as_deref()));
         let (bounds, checked) = tokio::join!(bounds, client.check_endpoints());
         checked?;
-        let shared = Shared {
+        let cluster = Cluster {
             client,
             gate: Gate::default(),
             keys: KeyCache::default(),
@@ -137,10 +137,10 @@ impl ConsulBackend {
             node: SessionNode::new(config),
             lock_delay: if config.lock_delay { lock_delay::LONGEST } else { Duration::ZERO },
         };
-        Ok(Self(Arc::new(shared)))
+        Ok(Self(Arc::new(cluster)))
     }
 
-    fn open_shared(&self) -> Result<&Arc<Shared>> {
+    fn open_cluster(&self) -> Result<&Arc<Cluster>> {
         self.0.gate.check().map(|()| &self.0)
     }
 }
@@ -162,14 +162,14 @@ impl Backend for ConsulBackend {
     }
 
     async fn get(&self, key: &Key, read: &Read) -> Result<Fetched> {
-        self.open_shared()?.get(key, read).await
+        self.open_cluster()?.get(key, read).await
     }
 
     fn list(&self, range: &KeyRange, scan: &Scan) -> BoxStream<'static, Result<Page>> {
-        let (shared, range, scan) = (Arc::clone(&self.0), range.clone(), scan.clone());
+        let (cluster, range, scan) = (Arc::clone(&self.0), range.clone(), scan.clone());
         kvdb_net::list(async move {
-            shared.gate.check()?;
-            shared.pages(&range, &scan).await
+            cluster.gate.check()?;
+            cluster.pages(&range, &scan).await
         })
     }
 
@@ -179,34 +179,34 @@ impl Backend for ConsulBackend {
 
     /// Reads at most `max_txn_ops` keys at one revision.
     async fn get_together(&self, keys: &[Key]) -> Result<Option<Vec<Fetched>>> {
-        self.open_shared()?.get_together(keys).await
+        self.open_cluster()?.get_together(keys).await
     }
 
     async fn watch(&self, spec: &WatchSpec) -> Result<Feed> {
-        watch::open(self.open_shared()?, spec).await
+        watch::open(self.open_cluster()?, spec).await
     }
 
     async fn grant(&self, ttl: Duration) -> Result<(LeaseId, Duration)> {
-        self.open_shared()?.grant(ttl, Duration::ZERO).await
+        self.open_cluster()?.grant(ttl, Duration::ZERO).await
     }
 
     async fn keep_alive(&self, lease: &LeaseId) -> Result<Duration> {
-        self.open_shared()?.keep_alive(lease).await
+        self.open_cluster()?.keep_alive(lease).await
     }
 
     async fn revoke(&self, lease: &LeaseId) -> Result<()> {
-        self.open_shared()?.revoke(lease).await
+        self.open_cluster()?.revoke(lease).await
     }
 
     /// Consul tells only a session's TTL, so this backend lacks `LEASE_INFO`.
     async fn lease_info(&self, lease: &LeaseId) -> Result<LeaseInfo> {
-        self.open_shared()?.lease_info(lease).await
+        self.open_cluster()?.lease_info(lease).await
     }
 
     /// Lists the members (which needs `operator:read` and `node:read`), or gets or sets the endpoints. Other admin
     /// requests are not supported on Consul.
     async fn admin(&self, request: &AdminRequest) -> Result<AdminReply> {
-        admin::admin(&self.open_shared()?.client, request).await
+        admin::admin(&self.open_cluster()?.client, request).await
     }
 
     fn extras(&self) -> Extras<'_> {
@@ -231,11 +231,11 @@ impl Backend for ConsulBackend {
 #[async_trait]
 impl KeyFlags for ConsulBackend {
     async fn commit_with_flags(&self, batch: &Batch, flags: &BTreeMap<Key, u64>) -> Result<Outcome> {
-        let shared = self.open_shared()?;
+        let cluster = self.open_cluster()?;
         check_batch(batch, &self.limits())?;
-        let outcome = shared.commit(batch, flags).await?;
+        let outcome = cluster.commit(batch, flags).await?;
         if let Outcome::Committed { revision, .. } = &outcome {
-            shared.returned.note(revision.get());
+            cluster.returned.note(revision.get());
         }
         Ok(outcome)
     }
@@ -248,11 +248,11 @@ impl LockDelay for ConsulBackend {
     }
 
     async fn grant_with_delay(&self, ttl: Duration) -> Result<(LeaseId, Duration)> {
-        self.open_shared()?.grant(ttl, ttl.min(self.0.lock_delay)).await
+        self.open_cluster()?.grant(ttl, ttl.min(self.0.lock_delay)).await
     }
 
     async fn is_delayed(&self, key: &Key) -> Result<bool> {
-        lock_delay::is_delayed(&self.open_shared()?.client, key).await
+        lock_delay::is_delayed(&self.open_cluster()?.client, key).await
     }
 }
 
@@ -267,11 +267,11 @@ impl PortworxLocks for ConsulBackend {
 
     /// When a portworx/kvdb session ends, Consul releases its lock key but does not delete it.
     async fn delete_abandoned_lock(&self, key: &Key) -> Result<bool> {
-        let shared = self.open_shared()?;
-        let (item, _) = shared.item(key, "consistent").await?;
+        let cluster = self.open_cluster()?;
+        let (item, _) = cluster.item(key, "consistent").await?;
         let Some(entry) = item.filter(Item::is_abandoned_lock).map(Item::entry) else { return Ok(false) };
         let guards = vec![Guard::Unchanged(key.clone(), entry.modified)];
         let batch = Batch { guards, ops: vec![Op::Delete { key: key.clone(), previous: false }] };
-        Ok(matches!(shared.commit(&batch, &BTreeMap::new()).await?, Outcome::Committed { .. }))
+        Ok(matches!(cluster.commit(&batch, &BTreeMap::new()).await?, Outcome::Committed { .. }))
     }
 }

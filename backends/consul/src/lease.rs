@@ -5,35 +5,16 @@ use std::time::Duration;
 use kvdb_core::{Capabilities, Error, ErrorKind, LeaseId, LeaseInfo, Result, Retry};
 use serde_json::json;
 
-use crate::client::Request;
-use crate::client::api::{NewSession, Session};
 use crate::config::LONGEST;
 use crate::config::scope::REGISTER;
+use crate::connection::Request;
+use crate::connection::api::{NewSession, Session};
 use crate::error::{NEEDS_SERVER, NO_NODE, has_text, is_forbidden, is_from_gateway, lease_gone};
 use crate::protocol::duration;
-use crate::state::Shared;
-use crate::state::sessions::{AGENTLESS, Node};
+use crate::state::Cluster;
+use crate::state::sessions::{AGENTLESS, NAME, Node, info, session};
 
-/// The name of each session that this library creates.
-const NAME: &str = "kvdb";
-
-/// Returns the session id of a lease.
-///
-/// # Errors
-/// Returns `LeaseNotFound` if the id is not a valid session id.
-pub(crate) fn session(lease: &LeaseId) -> Result<&str> {
-    match lease {
-        LeaseId::Text(text) if text.len() == 36 && text.bytes().all(|b| b.is_ascii_hexdigit() || b == b'-') => Ok(text),
-        _ => Err(lease_gone()),
-    }
-}
-
-/// Returns a linearizable read of a session.
-fn info(id: &str) -> Request {
-    Request::get(format!("/v1/session/info/{id}?consistent"))
-}
-
-impl Shared {
+impl Cluster {
     pub(crate) async fn grant(&self, ttl: Duration, lock_delay: Duration) -> Result<(LeaseId, Duration)> {
         // Cap the TTL, because Consul's error includes the bounds only if Go can parse the duration.
         let granted = duration::parse(&duration::milliseconds(ttl.min(2 * LONGEST))).unwrap_or(ttl);
@@ -44,27 +25,6 @@ impl Shared {
         };
         self.sessions.note(&made.id);
         Ok((LeaseId::Text(made.id.into()), granted))
-    }
-
-    /// Returns whether the session may belong to another program. A session that the token may not read is
-    /// indistinguishable from one that has ended: [the list is empty][1].
-    ///
-    /// [1]: https://github.com/hashicorp/consul/blob/057ff9d91b8fe2a715d2a081fbf9f1b1eff5a0ac/agent/consul/session_endpoint.go
-    pub(crate) async fn is_of_others(&self, id: &str) -> Result<bool> {
-        if self.sessions.lock().contains(id) {
-            return Ok(false);
-        }
-        let found = self.client.send(&info(id)).await;
-        match found {
-            Ok(reply) if reply.status == 200 => {
-                let sessions: Vec<Session> = reply.json()?;
-                Ok(sessions.iter().all(|session| session.name != NAME))
-            }
-            Ok(_) => Ok(true),
-            // A token that can create a session can also read it, so this session is not ours.
-            Err(error) if *error.kind() == ErrorKind::PermissionDenied => Ok(true),
-            Err(error) => Err(error),
-        }
     }
 
     /// Creates a session on the best node that the handle may use.
@@ -202,23 +162,4 @@ impl Shared {
 struct Created {
     #[serde(rename = "ID")]
     id: String,
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_valid_session_id_is_put_into_a_path() {
-        let good = LeaseId::Text("1e14370d-ad5d-f95f-d5f6-e99012520949".into());
-        assert!(session(&good).is_ok());
-        for bad in [
-            LeaseId::Number(7),
-            LeaseId::Text("x".into()),
-            LeaseId::Text("../../kv/a?recurse&x=0000000000000000".into()),
-            LeaseId::Text("1e14370d-ad5d-f95f-d5f6-e9901252/949".into()),
-        ] {
-            assert_eq!(*session(&bad).unwrap_err().kind(), ErrorKind::LeaseNotFound, "{bad}");
-        }
-    }
 }

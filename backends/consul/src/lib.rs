@@ -4,8 +4,8 @@
 
 mod admin;
 mod backend;
-mod client;
 mod config;
+mod connection;
 mod conventions;
 mod error;
 mod keys;

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use kvdb_core::{ErrorKind, Key, Result};
 
-use crate::client::api::{KvOp, TxnReply};
-use crate::client::{Client, Request};
+use crate::connection::api::{KvOp, TxnReply};
+use crate::connection::{Client, Request};
 use crate::error::operation_refused;
 use crate::keys::commit::{encode, unknown_refusal};
 use crate::keys::transaction::{Role, Step};

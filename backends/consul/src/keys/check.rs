@@ -8,15 +8,15 @@
 use futures_util::future::try_join_all;
 use kvdb_core::{Fetched, Guard, Key, Read, Result};
 
-use crate::client::Request;
-use crate::client::api::{KvOp, TxnReply};
+use crate::connection::Request;
+use crate::connection::api::{KvOp, TxnReply};
 use crate::error::operation_refused;
 use crate::keys::commit::encode;
 use crate::keys::transaction::{Role, State, Step, state_in_refusal};
 use crate::protocol::key_path::name;
-use crate::state::Shared;
+use crate::state::Cluster;
 
-impl Shared {
+impl Cluster {
     /// Returns whether all guards hold at one index.
     pub(crate) async fn all_hold(&self, guards: &[Guard]) -> Result<bool> {
         let steps = guards.iter().map(|guard| {

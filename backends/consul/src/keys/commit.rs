@@ -12,13 +12,14 @@ use kvdb_core::backend::OWN_FLAGS;
 use kvdb_core::{Batch, Entry, Error, ErrorKind, Guard, Key, LeaseId, Op, OpResult, Outcome, Result, Retry, Revision};
 use kvdb_net::key_of;
 
-use crate::client::api::{Item, TxnReply, txn_body};
-use crate::client::{Client, Request};
+use crate::connection::api::{Item, Session, TxnReply, txn_body};
+use crate::connection::{Client, Request};
 use crate::error::operation_refused;
 use crate::keys::transaction::{self, Expected, Role, State, Step};
 use crate::protocol::key_path::name;
 use crate::protocol::marker::marker;
-use crate::state::Shared;
+use crate::state::Cluster;
+use crate::state::sessions::{NAME, info};
 
 /// How many forms of a batch are tried. Another attempt is needed whenever another client changes one of its keys in between.
 const ROUNDS: usize = 32;
@@ -42,7 +43,7 @@ struct Marker {
     flags: u64,
 }
 
-impl Shared {
+impl Cluster {
     /// Commits a batch. The keys in `kept_flags` get these flags instead of a random number.
     pub(crate) async fn commit(&self, batch: &Batch, kept_flags: &BTreeMap<Key, u64>) -> Result<Outcome> {
         let absent = batch.guards.iter().any(|guard| matches!(guard, Guard::Absent(_)));
@@ -120,6 +121,27 @@ impl Shared {
             (expected.state, expected.sure) = (State::Free, false);
         }
         Ok(false)
+    }
+
+    /// Returns whether the session may belong to another program. A session that the token may not read is
+    /// indistinguishable from one that has ended: [the list is empty][1].
+    ///
+    /// [1]: https://github.com/hashicorp/consul/blob/057ff9d91b8fe2a715d2a081fbf9f1b1eff5a0ac/agent/consul/session_endpoint.go
+    async fn is_of_others(&self, id: &str) -> Result<bool> {
+        if self.sessions.lock().contains(id) {
+            return Ok(false);
+        }
+        let found = self.client.send(&info(id)).await;
+        match found {
+            Ok(reply) if reply.status == 200 => {
+                let sessions: Vec<Session> = reply.json()?;
+                Ok(sessions.iter().all(|session| session.name != NAME))
+            }
+            Ok(_) => Ok(true),
+            // A token that can create a session can also read it, so this session is not ours.
+            Err(error) if *error.kind() == ErrorKind::PermissionDenied => Ok(true),
+            Err(error) => Err(error),
+        }
     }
 
     /// Returns the expected state of each written key, based on the guards or else on the key cache.

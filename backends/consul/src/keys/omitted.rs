@@ -2,38 +2,20 @@
 //! that are not UTF-8 in a form that cannot be read or told apart.
 
 use std::ops::Bound;
-use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use kvdb_core::{Error, ErrorKind, Key, KeyRange, Result, key_text};
-use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::value::RawValue;
-use tokio::time::Instant;
 
-use crate::client::api::{KvOp, TxnReply, txn_body};
-use crate::client::{Reply, Request};
-use crate::error::{has_text, is_forbidden, operation_refused};
+use crate::connection::api::{KvOp, TxnReply, txn_body};
+use crate::connection::{Reply, Request};
+use crate::error::{is_forbidden, operation_refused};
 use crate::keys::read::found;
 use crate::protocol::key_path::{common_prefix, is_mangled, name};
-use crate::state::Shared;
+use crate::state::Cluster;
 
-/// How long the answer that ACLs are disabled is trusted. Enabling them takes a restart of every server.
-const WITHOUT_ACLS_FOR: Duration = Duration::from_mins(1);
-
-/// What the agent has said about its ACLs.
-#[derive(Debug, Default)]
-pub(crate) struct Acls(Mutex<AclState>);
-
-#[derive(Clone, Copy, Debug, Default)]
-enum AclState {
-    #[default]
-    Unknown,
-    Disabled(Instant),
-    Enabled,
-}
-
-impl Shared {
+impl Cluster {
     /// Checks the reply to a list of `range`, of which the caller uses the `wanted` parts.
     ///
     /// # Errors
@@ -123,7 +105,7 @@ impl Shared {
     /// # Errors
     /// Returns `PermissionDenied` if one of the keys exists, but the token may no longer read it.
     pub(crate) async fn check_deleted(&self, keys: &[Key]) -> Result<()> {
-        if keys.is_empty() || !self.may_have_acls().await {
+        if keys.is_empty() || !self.acls.may_be_enabled(&self.client).await {
             return Ok(());
         }
         for keys in keys.chunks(self.client.sizes.max_txn_ops) {
@@ -143,19 +125,6 @@ impl Shared {
             try_join_all(reads).await?;
         }
         Ok(())
-    }
-
-    async fn may_have_acls(&self) -> bool {
-        match *self.acls.0.lock() {
-            AclState::Enabled => return true,
-            AclState::Disabled(since) if since.elapsed() < WITHOUT_ACLS_FOR => return false,
-            AclState::Disabled(_) | AclState::Unknown => {}
-        }
-        // This endpoint needs no permission.
-        let reply = self.client.send(&Request::get("/v1/acl/replication")).await;
-        let is_disabled = reply.is_err_and(|error| has_text(&error, "ACL support disabled"));
-        *self.acls.0.lock() = if is_disabled { AclState::Disabled(Instant::now()) } else { AclState::Enabled };
-        !is_disabled
     }
 }
 

@@ -7,13 +7,13 @@ use kvdb_core::{Consistency, Entry, Error, ErrorKind, Fetched, Key, KeyRange, Pa
 use kvdb_net::pages;
 use serde::de::DeserializeOwned;
 
-use crate::client::api::{Item, KvOp, TxnReply, txn_body};
-use crate::client::{Reply, Request};
+use crate::connection::api::{Item, KvOp, TxnReply, txn_body};
+use crate::connection::{Reply, Request};
 use crate::error::{has_status, has_text, is_about_key, is_forbidden, operation_refused};
 use crate::keys::transaction::{State, state_in_refusal};
 use crate::protocol::key_path::{common_prefix, encoded, key, name};
 use crate::protocol::marker::is_marker;
-use crate::state::Shared;
+use crate::state::Cluster;
 use crate::state::sightings::RangeSnapshot;
 
 /// The maximum number of attempts for a multi-key read. Each retry means that one of the keys was created or deleted.
@@ -37,7 +37,7 @@ pub(crate) struct Hold {
     pub(crate) wait: Duration,
 }
 
-impl Shared {
+impl Cluster {
     /// Reads a key or prefix through `/v1/kv/`. Returns `None` if the agents do not accept `name` in a URL path.
     pub(crate) async fn read_key(&self, name: &str, query: &str, hold: Option<&Hold>) -> Result<Option<Reply>> {
         if self.path_part(name).await? != name {

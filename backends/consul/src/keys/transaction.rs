@@ -10,9 +10,9 @@ use std::sync::Arc;
 use kvdb_core::{Batch, Guard, LeaseId, Op, Result};
 use kvdb_net::key_of;
 
-use crate::client::api::{Base64, KvOp};
-use crate::lease;
+use crate::connection::api::{Base64, KvOp};
 use crate::protocol::key_path::name;
+use crate::state::sessions;
 
 /// The expected state of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -186,7 +186,7 @@ impl<'a> Forms<'a, '_> {
     }
 
     fn put_held(&mut self, value: &'a [u8], lease: &'a LeaseId, previous: bool) -> Result<()> {
-        let ours = lease::session(lease)?;
+        let ours = sessions::session(lease)?;
         match &self.expected.state {
             State::Unknown => {}
             State::Absent => {

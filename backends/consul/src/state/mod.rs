@@ -1,5 +1,6 @@
 //! Defines a handle's shared state. The `keys`, `lease` and `watch` modules implement its operations.
 
+pub(crate) mod acls;
 pub(crate) mod key_cache;
 pub(crate) mod last_index;
 pub(crate) mod returned;
@@ -15,16 +16,16 @@ use kvdb_core::Result;
 use kvdb_core::backend::Gate;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::client::Client;
-use crate::keys::omitted::Acls;
+use crate::connection::Client;
 use crate::protocol::marker::Depth;
+use crate::state::acls::Acls;
 
 /// A permit for one blocking query at a time. The query's task and its caller both hold a reference.
 pub(crate) type Permit = Arc<OwnedSemaphorePermit>;
 
 /// The state that calls and watches share. None of its locks is held across an await, and no two are held together.
 #[derive(Debug)]
-pub(crate) struct Shared {
+pub(crate) struct Cluster {
     pub(crate) client: Client,
     pub(crate) gate: Gate,
     pub(crate) keys: key_cache::KeyCache,
@@ -45,7 +46,7 @@ pub(crate) struct Shared {
     pub(crate) lock_delay: Duration,
 }
 
-impl Shared {
+impl Cluster {
     /// Runs a blocking query until it ends or the handle is closed, even if the caller is cancelled. The agent counts the
     /// connection until the query ends, even if the client closes it (measured on 1.8.7), so the permit must be held that long.
     pub(crate) async fn to_its_end<T: Send + 'static, F: Future<Output = Result<T>> + Send + 'static>(

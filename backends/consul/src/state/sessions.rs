@@ -1,10 +1,32 @@
-//! The sessions that a handle has created, and their node.
+//! Session ids, the sessions that a handle has created, and their node.
 
 use std::collections::HashSet;
 
+use kvdb_core::{LeaseId, Result};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::config::ConsulConfig;
+use crate::connection::Request;
+use crate::error::lease_gone;
+
+/// The name of each session that this library creates.
+pub(crate) const NAME: &str = "kvdb";
+
+/// Returns the session id of a lease.
+///
+/// # Errors
+/// Returns `LeaseNotFound` if the id is not a valid session id.
+pub(crate) fn session(lease: &LeaseId) -> Result<&str> {
+    match lease {
+        LeaseId::Text(text) if text.len() == 36 && text.bytes().all(|b| b.is_ascii_hexdigit() || b == b'-') => Ok(text),
+        _ => Err(lease_gone()),
+    }
+}
+
+/// Returns a linearizable read of a session.
+pub(crate) fn info(id: &str) -> Request {
+    Request::get(format!("/v1/session/info/{id}?consistent"))
+}
 
 /// The sessions that this handle created recently. A put on a key that one of them holds can skip the session lookup.
 #[derive(Debug, Default)]
@@ -72,5 +94,26 @@ impl SessionNode {
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, Node> {
         self.node.lock()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kvdb_core::ErrorKind;
+
+    use super::*;
+
+    #[test]
+    fn only_a_valid_session_id_is_put_into_a_path() {
+        let good = LeaseId::Text("1e14370d-ad5d-f95f-d5f6-e99012520949".into());
+        assert!(session(&good).is_ok());
+        for bad in [
+            LeaseId::Number(7),
+            LeaseId::Text("x".into()),
+            LeaseId::Text("../../kv/a?recurse&x=0000000000000000".into()),
+            LeaseId::Text("1e14370d-ad5d-f95f-d5f6-e9901252/949".into()),
+        ] {
+            assert_eq!(*session(&bad).unwrap_err().kind(), ErrorKind::LeaseNotFound, "{bad}");
+        }
     }
 }

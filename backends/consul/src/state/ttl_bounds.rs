@@ -7,8 +7,8 @@ use kvdb_core::{Error, ErrorKind, Limits, Result};
 use parking_lot::Mutex;
 use serde_json::Value;
 
-use crate::client::{Client, Request};
 use crate::config::{BOUNDS, ConsulConfig};
+use crate::connection::{Client, Request};
 use crate::protocol::duration;
 use crate::protocol::sizes::Sizes;
 

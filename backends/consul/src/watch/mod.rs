@@ -7,7 +7,8 @@ mod tombstones;
 
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
@@ -21,7 +22,7 @@ use crate::error::silent;
 use crate::keys::read::Hold;
 use crate::protocol::key_path::{common_prefix, name, plain_part};
 use crate::state::sightings::{Inbox, RangeSnapshot};
-use crate::state::{Permit, Shared};
+use crate::state::{Cluster, Permit};
 use crate::watch::names::{Listed, SMALL};
 
 /// A watch rereads its range after one to two times this interval, even if nothing seems to have changed. The index
@@ -36,16 +37,16 @@ const REFRESH: Duration = Duration::from_mins(5);
 /// handle has returned `spec.after` recently, because Consul may have collected a deletion's tombstone since.
 ///
 /// Returns `FutureRevision` if the store has not reached `spec.after`.
-pub(crate) async fn open(shared: &Arc<Shared>, spec: &WatchSpec) -> Result<Feed> {
-    let closed = shared.gate.subscribe();
+pub(crate) async fn open(cluster: &Arc<Cluster>, spec: &WatchSpec) -> Result<Feed> {
+    let closed = cluster.gate.subscribe();
     // Ask before the read, which may return the same revision.
-    let is_recent = spec.after.is_some_and(|after| shared.returned.is_recent(after.get(), spec.supplied_at));
-    let present = present(shared, &spec.range).await?;
+    let is_recent = spec.after.is_some_and(|after| cluster.returned.is_recent(after.get(), spec.supplied_at));
+    let present = present(cluster, &spec.range).await?;
     let mut position = present.revision;
     if let Some(after) = spec.after {
         let may_hide_deletion = present.empty_list || (present.listed && !is_recent);
         let unsure = may_hide_deletion && present.index <= after.get() || after > position;
-        let newest = if unsure { shared.store_index(common_prefix(&spec.range)).await? } else { None };
+        let newest = if unsure { cluster.store_index(common_prefix(&spec.range)).await? } else { None };
         let changed = Revision::new(newest.filter(|_| may_hide_deletion).unwrap_or(present.index));
         if changed > after {
             return Err(Error::new(
@@ -61,7 +62,7 @@ pub(crate) async fn open(shared: &Arc<Shared>, spec: &WatchSpec) -> Result<Feed>
     let mut known = Known::new(spec.previous);
     present.entries.iter().for_each(|entry| known.put(entry));
     let follower = Follower {
-        shared: Arc::clone(shared),
+        cluster: Arc::clone(cluster),
         range: spec.range.clone(),
         index: present.index.max(1),
         last: present.index.max(1),
@@ -72,7 +73,7 @@ pub(crate) async fn open(shared: &Arc<Shared>, spec: &WatchSpec) -> Result<Feed>
         bytes: present.bytes,
         spent: AtomicUsize::new(0),
         known,
-        inbox: shared.queries.sightings.subscribe(&spec.range, position),
+        inbox: cluster.queries.sightings.subscribe(&spec.range, position),
         closed,
         ready: Instant::now(),
         caught_up: spec.after.map(|_| position),
@@ -82,19 +83,19 @@ pub(crate) async fn open(shared: &Arc<Shared>, spec: &WatchSpec) -> Result<Feed>
 }
 
 /// Reads a range without blocking. Fails if the range looks empty only because the token may not read it.
-async fn present(shared: &Shared, range: &KeyRange) -> Result<RangeSnapshot> {
+async fn present(cluster: &Cluster, range: &KeyRange) -> Result<RangeSnapshot> {
     let read = || async {
-        let snapshot = shared.snapshot(range, "consistent", None).await?;
+        let snapshot = cluster.snapshot(range, "consistent", None).await?;
         if snapshot.entries.is_empty() {
-            shared.check_readable(range).await?;
+            cluster.check_readable(range).await?;
         }
         Ok(snapshot)
     };
-    shared.client.with_one_token(read).await
+    cluster.client.with_one_token(read).await
 }
 
 struct Follower {
-    shared: Arc<Shared>,
+    cluster: Arc<Cluster>,
     range: KeyRange,
     /// The next query waits until the range's index is above this one. 0 returns the present state at once.
     index: u64,
@@ -123,7 +124,7 @@ struct Follower {
 
 impl Drop for Follower {
     fn drop(&mut self) {
-        self.shared.queries.sightings.unsubscribe(&self.range, &self.inbox);
+        self.cluster.queries.sightings.unsubscribe(&self.range, &self.inbox);
     }
 }
 
@@ -149,17 +150,17 @@ impl Source for Follower {
                 reply = self.ask_and_check() => reply,
                 never = self.report_silence(), if self.seen.is_none() => match never {},
             };
-            self.shared.gate.note(Instant::now(), &reply);
+            self.cluster.gate.note(Instant::now(), &reply);
             self.seen = reply.as_ref().ok().map(|(snapshot, _)| snapshot.revision);
             match reply {
                 Ok((snapshot, held)) => {
                     self.backoff.reset();
                     self.listed = snapshot.listed;
                     self.bytes = snapshot.bytes;
-                    self.ready = Instant::now() + self.shared.time_for(snapshot.bytes);
+                    self.ready = Instant::now() + self.cluster.time_for(snapshot.bytes);
                     // When an operator restores the store, Consul ends the query early with the old state (seen with
                     // 1.8.7). Read again without blocking, or the next query would wait for an index far in the future.
-                    let woken = held && snapshot.index == self.index && asked.elapsed() < self.shared.wait;
+                    let woken = held && snapshot.index == self.index && asked.elapsed() < self.cluster.wait;
                     self.last = snapshot.index.max(1);
                     self.index = if woken { 0 } else { self.last };
                     if let Some(changes) = self.changes_to(snapshot) {
@@ -180,19 +181,19 @@ impl Follower {
         const LATE: Duration = Duration::from_secs(1);
         let began = Instant::now().max(self.ready);
         tokio::time::sleep_until(began + LATE).await;
-        self.shared.gate.note::<()>(began, &Err(silent(Call::Read, LATE)));
+        self.cluster.gate.note::<()>(began, &Err(silent(Call::Read, LATE)));
         std::future::pending().await
     }
 
     /// Like [`Follower::ask`], but fails if a key is missing only because the token may no longer read it.
     async fn ask_and_check(&self) -> Result<(RangeSnapshot, bool)> {
         loop {
-            let token = self.shared.client.token();
+            let token = self.cluster.client.token();
             let (snapshot, held) = self.ask().await?;
             let missing = self.missing_from(&snapshot);
-            Box::pin(self.shared.check_deleted(&missing)).await?;
+            Box::pin(self.cluster.check_deleted(&missing)).await?;
             // A new token may see keys that the list with the old one lacks.
-            if missing.is_empty() || self.shared.client.token() == token {
+            if missing.is_empty() || self.cluster.client.token() == token {
                 return Ok((snapshot, held));
             }
         }
@@ -202,8 +203,8 @@ impl Follower {
     async fn check_sighting(&mut self, sighting: &RangeSnapshot) -> Result<()> {
         let missing = self.missing_from(sighting);
         loop {
-            self.shared.gate.check()?;
-            match self.shared.check_deleted(&missing).await {
+            self.cluster.gate.check()?;
+            match self.cluster.check_deleted(&missing).await {
                 Err(error) if error.retry() == Retry::Safe => self.backoff.pause_until_closed(&mut self.closed).await,
                 checked => return checked,
             }
@@ -223,35 +224,35 @@ impl Follower {
     /// Reads the range when it may have changed. Also returns whether that read was a blocking query.
     async fn ask(&self) -> Result<(RangeSnapshot, bool)> {
         tokio::time::sleep_until(self.ready).await;
-        let (shared, prefix) = (&self.shared, common_prefix(&self.range));
+        let (cluster, prefix) = (&self.cluster, common_prefix(&self.range));
         // After a failed read, skip this wait, because the store may have been restored during the outage.
         if let Some(seen) = self.seen {
-            let token = shared.client.token();
+            let token = cluster.client.token();
             let (snapshot, held) = self.after_change(seen).await?;
             let emptied = snapshot.entries.is_empty() && !self.empty;
             if emptied {
-                shared.check_readable(&self.range).await?;
+                cluster.check_readable(&self.range).await?;
             }
             // The index goes back when Consul removes a tombstone, a parent is deleted, or the store is restored.
             let went_back = snapshot.index < self.last || emptied && snapshot.index <= self.position.get();
             // If the token has changed, `check_readable` proves nothing about a list that was read with the old one.
-            if !went_back && shared.client.token() == token {
+            if !went_back && cluster.client.token() == token {
                 return Ok((snapshot, held));
             }
         }
         // Refresh the last index, so that the next read's revision is not below that of any deletion.
-        if shared.store_index(prefix).await?.is_none() && self.seen.is_some() {
-            shared.last_index.forget();
+        if cluster.store_index(prefix).await?.is_none() && self.seen.is_some() {
+            cluster.last_index.forget();
         }
-        Ok((present(shared, &self.range).await?, false))
+        Ok((present(cluster, &self.range).await?, false))
     }
 
     async fn after_change(&self, seen: Revision) -> Result<(RangeSnapshot, bool)> {
-        let shared = &self.shared;
-        let read = || async { Ok((shared.snapshot(&self.range, "consistent", None).await?, false)) };
+        let cluster = &self.cluster;
+        let read = || async { Ok((cluster.snapshot(&self.range, "consistent", None).await?, false)) };
         if self.index > 0 {
             let refresh = REFRESH.mul_f64(rand::random_range(1.0..2.0));
-            match Arc::clone(&shared.own_queries).try_acquire_owned().map(Arc::new) {
+            match Arc::clone(&cluster.own_queries).try_acquire_owned().map(Arc::new) {
                 Ok(permit) => {
                     // Boxed, because this large future would otherwise increase the size of every watch.
                     if self.bytes > SMALL
@@ -260,13 +261,14 @@ impl Follower {
                         return read().await;
                     }
                     let range = self.range.clone();
-                    let hold = Hold { index: self.index, wait: shared.wait };
-                    let query =
-                        |shared: Arc<Shared>| async move { shared.snapshot(&range, "consistent", Some(&hold)).await };
-                    let emptied = shared.until_emptied(common_prefix(&self.range), || true);
+                    let hold = Hold { index: self.index, wait: cluster.wait };
+                    let query = |cluster: Arc<Cluster>| async move {
+                        cluster.snapshot(&range, "consistent", Some(&hold)).await
+                    };
+                    let emptied = cluster.until_emptied(common_prefix(&self.range), || true);
                     tokio::select! {
                         biased;
-                        snapshot = shared.to_its_end(&permit, query) => return Ok((snapshot?, true)),
+                        snapshot = cluster.to_its_end(&permit, query) => return Ok((snapshot?, true)),
                         () = emptied, if self.listed && !self.empty => {}
                     }
                 }
@@ -278,19 +280,19 @@ impl Follower {
 
     /// Waits for a change using queries that return only names. Returns `false` if the watch should query the value instead.
     async fn by_names(&self, permit: &Permit) -> Result<bool> {
-        let shared = &self.shared;
+        let cluster = &self.cluster;
         let prefix = self.key().map_or(common_prefix(&self.range).into(), name);
         let last = Listed { index: self.index, empty: false, bytes: 0 };
         let changed = async {
             match self.key() {
                 Some(_) => self.by_longer_names(permit, &prefix).await,
-                None => shared.next_listed(permit, &prefix, last).await.map(|_| true),
+                None => cluster.next_listed(permit, &prefix, last).await.map(|_| true),
             }
         };
         let emptied = async {
-            shared.until_emptied(&prefix, || true).await;
+            cluster.until_emptied(&prefix, || true).await;
             while self.is_unchanged().await {
-                shared.until_emptied(&prefix, || true).await;
+                cluster.until_emptied(&prefix, || true).await;
             }
         };
         tokio::select! {
@@ -308,7 +310,7 @@ impl Follower {
         const CHECK: usize = 600;
         let mut index = self.index;
         while self.spent.load(Relaxed) < self.bytes {
-            match self.shared.held_list(permit, name, "/", index).await {
+            match self.cluster.held_list(permit, name, "/", index).await {
                 Ok(Some(next)) if next.index == index || self.is_unchanged().await => {
                     self.spent.fetch_add(next.bytes + if next.index == index { 0 } else { CHECK }, Relaxed);
                     index = next.index;
@@ -326,8 +328,8 @@ impl Follower {
     async fn by_shared_query(&self, seen: Revision) {
         let mut seen = seen.get();
         loop {
-            self.shared.until_changed(plain_part(common_prefix(&self.range)), seen, self.empty).await;
-            seen = self.shared.last_index.get();
+            self.cluster.until_changed(plain_part(common_prefix(&self.range)), seen, self.empty).await;
+            seen = self.cluster.last_index.get();
             if self.bytes <= SMALL || !Box::pin(self.is_unchanged()).await {
                 return;
             }
@@ -337,9 +339,9 @@ impl Follower {
     /// Returns whether the range is provably unchanged since the last read, without fetching any values.
     async fn is_unchanged(&self) -> bool {
         let unchanged = match self.key() {
-            Some(key) => self.shared.all_hold(&[Guard::Unchanged(key.clone(), Revision::new(self.index))]).await,
+            Some(key) => self.cluster.all_hold(&[Guard::Unchanged(key.clone(), Revision::new(self.index))]).await,
             None => {
-                let listed = self.shared.listed(common_prefix(&self.range)).await;
+                let listed = self.cluster.listed(common_prefix(&self.range)).await;
                 listed.map(|listed| listed.index == self.index && !listed.empty)
             }
         };

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use crate::keys::read::Hold;
 use crate::protocol::key_path::encoded;
-use crate::state::{Permit, Shared};
+use crate::state::{Cluster, Permit};
 
 /// The largest reply that is cheaper to fetch again than to avoid with an extra round trip. The probes during one
 /// blocking query cost about as many bytes.
@@ -25,7 +25,7 @@ pub(super) struct Listed {
     pub(super) bytes: usize,
 }
 
-impl Shared {
+impl Cluster {
     /// Lists the names directly below a prefix.
     pub(super) async fn listed(&self, prefix: &str) -> Result<Listed> {
         self.list_up_to(prefix, "/", None).await
@@ -50,7 +50,7 @@ impl Shared {
         let prefix = prefix.to_owned();
         let separator = separator.to_owned();
         let hold = Hold { index, wait: self.wait };
-        let query = |shared: Arc<Self>| async move { shared.list_up_to(&prefix, &separator, Some(&hold)).await };
+        let query = |cluster: Arc<Self>| async move { cluster.list_up_to(&prefix, &separator, Some(&hold)).await };
         let asked = Instant::now();
         let next = self.to_its_end(permit, query).await?;
         self.gate.note(Instant::now(), &Ok(()));

@@ -18,8 +18,8 @@ use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::client::budget::SHARED_QUERIES;
-use crate::state::Shared;
+use crate::connection::budget::SHARED_QUERIES;
+use crate::state::Cluster;
 use crate::state::waiters::{Place, Query, State, Waiter};
 use crate::watch::names::Listed;
 
@@ -32,7 +32,7 @@ const POLL: Duration = Duration::from_millis(100);
 /// The maximum number of concurrent list requests in one search.
 const PARALLEL: usize = 4;
 
-impl Shared {
+impl Cluster {
     /// Waits until a range below `prefix` may have changed after the index `seen`. `empty` is whether the range was
     /// empty at that index.
     pub(crate) async fn until_changed(self: &Arc<Self>, prefix: &str, seen: u64, empty: bool) {
@@ -122,7 +122,7 @@ impl Shared {
         }
     }
 
-    /// Like [`Shared::next_listed`], but polls while no connection is free.
+    /// Like [`Cluster::next_listed`], but polls while no connection is free.
     async fn next_shared(self: &Arc<Self>, prefix: &str, last: Listed) -> Result<Option<Listed>> {
         let Ok(permit) = Arc::clone(&self.queries.permits).try_acquire_owned() else {
             sleep(POLL).await;

@@ -10,12 +10,12 @@ use std::time::Duration;
 
 use kvdb_core::{ErrorKind, Result, Retry};
 
-use crate::state::Shared;
+use crate::state::Cluster;
 
 /// How often a quiet directory is checked.
 const PERIOD: Duration = Duration::from_secs(1);
 
-impl Shared {
+impl Cluster {
     /// Polls while `has_keys` holds, and returns once a key below `prefix` has disappeared. Deleting a parent removes
     /// all keys, so it is enough to check one name.
     pub(crate) async fn until_emptied(&self, prefix: &str, has_keys: impl Fn() -> bool) {

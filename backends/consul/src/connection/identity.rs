@@ -9,11 +9,11 @@ use kvdb_net::{Identity, Pool, Question};
 use reqwest::header::HeaderMap;
 use serde::de::DeserializeOwned;
 
-use crate::client::Client;
-use crate::client::agent::Agent;
-use crate::client::connections::Lane;
-use crate::client::dial::{Dialer, Purpose};
-use crate::client::route::LEADER;
+use crate::connection::Client;
+use crate::connection::agent::Agent;
+use crate::connection::connections::Lane;
+use crate::connection::dial::{Dialer, Purpose};
+use crate::connection::route::LEADER;
 
 /// The endpoint that returns the addresses of the voting servers. It needs no permission.
 const PEERS: &str = "/v1/status/peers";

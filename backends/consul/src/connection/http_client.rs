@@ -9,9 +9,9 @@ use reqwest::{redirect, retry};
 use rustls::ClientConfig;
 use tower::util::MapFutureLayer;
 
-use crate::client::budget::{CALLS, IDLE};
-use crate::client::dial::dial;
-use crate::client::host::Slot;
+use crate::connection::budget::{CALLS, IDLE};
+use crate::connection::dial::dial;
+use crate::connection::host::Slot;
 
 /// Returns an HTTP client that always connects to one agent, whatever host the URL of a request names.
 pub(super) fn http(dial_timeout: Duration, slot: &Slot) -> Result<reqwest::Client> {

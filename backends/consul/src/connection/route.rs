@@ -13,9 +13,9 @@ use reqwest::header::HeaderMap;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use crate::client::Agent;
-use crate::client::connections::Lane;
-use crate::client::dial::{Dialer, Purpose, Step};
+use crate::connection::Agent;
+use crate::connection::connections::Lane;
+use crate::connection::dial::{Dialer, Purpose, Step};
 
 /// The endpoint that returns the leader's address. It needs no permission and no round trip between servers.
 pub(crate) const LEADER: &str = "/v1/status/leader";

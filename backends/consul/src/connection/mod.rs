@@ -17,7 +17,8 @@ mod token;
 
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -29,18 +30,18 @@ use reqwest::header::{AUTHORIZATION, HeaderMap};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
-use crate::client::agent::{Agent, RECONSIDER, agents, hosts};
-use crate::client::connections::{Lane, NEW_REPLY};
-use crate::client::dial::{Dialer, Purpose};
-use crate::client::gateway::User;
-use crate::client::host::Slot;
-use crate::client::identity::Peers;
-use crate::client::outcome::Outcome;
-use crate::client::request::receive;
-pub(crate) use crate::client::request::{Reply, Request};
-use crate::client::route::LEADER;
 use crate::config::ConsulConfig;
 use crate::config::scope::Scope;
+use crate::connection::agent::{Agent, agents, hosts};
+use crate::connection::connections::{Lane, NEW_REPLY};
+use crate::connection::dial::{Dialer, Purpose};
+use crate::connection::gateway::User;
+use crate::connection::host::Slot;
+use crate::connection::identity::Peers;
+use crate::connection::outcome::Outcome;
+use crate::connection::request::receive;
+pub(crate) use crate::connection::request::{Reply, Request};
+use crate::connection::route::LEADER;
 use crate::error::{challenged, dead_connection, has_new_addresses, interrupted, queued, rerouted, silent, unanswered};
 use crate::protocol::key_path::Paths;
 use crate::protocol::sizes::Sizes;

@@ -2,8 +2,8 @@
 
 use kvdb_core::{Error, ErrorKind, Result, Retry};
 
-use crate::client::route::LEADER;
-use crate::client::{Reply, Request};
+use crate::connection::route::LEADER;
+use crate::connection::{Reply, Request};
 use crate::error::{NEEDS_SERVER, has_text, is_rerouted};
 
 /// How an attempt at one agent has ended.

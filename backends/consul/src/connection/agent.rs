@@ -12,19 +12,20 @@ use parking_lot::Mutex;
 use reqwest::{RequestBuilder, Response};
 use rustls::pki_types::ServerName;
 use tokio::sync::{Notify, Semaphore, oneshot};
-use tokio::task::{JoinError, coop::unconstrained};
+use tokio::task::JoinError;
+use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::client::budget::{CALLS, Queue};
-use crate::client::connections::Connections;
-use crate::client::dial::{Dialer, Purpose, Step};
-use crate::client::host::{Host, Slot};
-use crate::client::http_client::http;
-use crate::client::route::Route;
-use crate::client::{Reply, gateway};
 use crate::config::ConsulConfig;
 use crate::config::scope::Scope;
+use crate::connection::budget::{CALLS, Queue};
+use crate::connection::connections::Connections;
+use crate::connection::dial::{Dialer, Purpose, Step};
+use crate::connection::host::{Host, Slot};
+use crate::connection::http_client::http;
+use crate::connection::route::Route;
+use crate::connection::{Reply, gateway};
 use crate::protocol::key_path::encoded;
 
 /// How long to wait for a read's reply to start. After that, the read is hedged: it is also sent to the next agent, and

@@ -6,8 +6,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use kvdb_core::{Error, ErrorKind, Result, Secret};
 use kvdb_net::Call;
 
-use crate::client::api::TxnReply;
-use crate::client::{Client, Reply, Request};
+use crate::connection::api::TxnReply;
+use crate::connection::{Client, Reply, Request};
 use crate::error::{NO_PATH, datacenter_lost, has_text, is_challenged, is_rerouted, operation_refused};
 
 impl Client {

@@ -15,8 +15,8 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tower::BoxError;
 
-use crate::client::RECONSIDER;
-use crate::client::host::Host;
+use crate::connection::agent::RECONSIDER;
+use crate::connection::host::Host;
 
 tokio::task_local! {
     /// The addresses for the connection that is being opened.

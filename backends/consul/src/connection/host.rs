@@ -10,7 +10,7 @@ use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use rustls::ClientConfig;
 use tokio::sync::{Notify, Semaphore};
 
-use crate::client::dial::ADDRESSES;
+use crate::connection::dial::ADDRESSES;
 use crate::error::NewAddresses;
 
 pub(crate) struct Host {
@@ -113,7 +113,7 @@ mod tests {
     #[tokio::test]
     async fn new_addresses_are_recognized_through_the_http_client() {
         let builder = reqwest::Client::builder().no_proxy().dns_resolver(Arc::new(Growing));
-        let client = crate::client::http_client::with_tls(builder, None).unwrap().build().unwrap();
+        let client = crate::connection::http_client::with_tls(builder, None).unwrap().build().unwrap();
         let failed = client.put("http://localhost:1/").send().await.unwrap_err();
         let error = crate::error::unanswered(kvdb_net::Call::Write, failed);
         assert!(crate::error::has_new_addresses(&error) && error.retry() == kvdb_core::Retry::Safe, "{error:?}");
