@@ -5,11 +5,11 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use kvdb_core::{AdminReply, AdminRequest, Capabilities, Error, ErrorKind, MemberInfo, Result, Revision};
-use kvdb_net::{Call, Endpoint};
+use kvdb_net::Endpoint;
 use tokio::time::timeout;
 
-use crate::connection::client::{Settings, reply};
 use crate::connection::status::{Server, Status, servers, status, status_of};
+use crate::connection::{Settings, read_reply};
 use crate::state::Ensemble;
 
 /// How long to wait for a server's reply if the request sets no limit.
@@ -46,7 +46,7 @@ async fn members(ensemble: &Ensemble, within: Duration) -> Result<BTreeMap<u64, 
     if !settings.dialer.uses_tls() {
         match ensemble.sessions.client().await {
             Ok(client) => {
-                let (text, _) = reply(Call::Read, client.get_data("/zookeeper/config")).await?;
+                let (text, _) = read_reply(client.get_data("/zookeeper/config")).await?;
                 configured = servers(&String::from_utf8_lossy(&text));
             }
             // A read-only server grants no session, but reports its status.

@@ -15,8 +15,7 @@ use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
 use crate::config::{REQUEST_BYTES, ZooKeeperConfig};
-use crate::connection::client::Settings;
-use crate::connection::status;
+use crate::connection::{Settings, status};
 use crate::lock_queues::WaiterQueues;
 use crate::state::Ensemble;
 use crate::znode::layout::Layout;

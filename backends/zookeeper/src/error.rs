@@ -178,6 +178,11 @@ pub(crate) fn contention() -> Error {
     Error::new(ErrorKind::Contention, "others kept changing the keys; try again later").with_retry(Retry::Safe)
 }
 
+/// Returns the error for a write whose task has panicked, or whose runtime has ended.
+pub(crate) fn interrupted(message: &'static str, source: tokio::task::JoinError) -> Error {
+    Error::new(ErrorKind::Internal, message).with_retry(Retry::Ambiguous).with_source(source)
+}
+
 pub(crate) fn mismatched() -> Error {
     Error::new(ErrorKind::Internal, "the reply does not fit the request").with_retry(Retry::Ambiguous)
 }

@@ -12,11 +12,10 @@ use kvdb_core::{Batch, Entry, Key, LeaseId, Outcome, Result, Revision};
 use kvdb_net::Call;
 use tokio::time::timeout;
 
-use crate::connection::budget::Client;
-use crate::connection::client::reply;
-use crate::connection::wire::{EventKind, Write};
+use crate::connection::wire::{EventKind, NodeRead, Write};
+use crate::connection::{Client, read_reply};
 use crate::error::{Cause, explain};
-use crate::keys::multi_read::{NodeRead, read_in_parts};
+use crate::keys::multi_read::read_in_parts;
 use crate::state::Ensemble;
 use crate::znode::path;
 
@@ -66,15 +65,15 @@ impl LockQueues for WaiterQueues {
     async fn names(&self, lease: &LeaseId, directory: &str) -> Result<Vec<Key>> {
         let ensemble = self.0.open()?;
         let directory = ensemble.layout().directory(directory.as_bytes())?;
-        let children = reply(Call::Read, ensemble.leases.hold(lease)?.client().get_children(&directory)).await?;
+        let children = read_reply(ensemble.leases.find(lease)?.client().get_children(&directory)).await?;
         Ok(keys(&directory, &children))
     }
 
     async fn entries(&self, lease: &LeaseId, keys: &[Key]) -> Result<Vec<Entry>> {
         let ensemble = self.0.open()?;
         let value_nodes = keys.iter().map(|key| ensemble.layout().value(key.as_bytes())).collect::<Result<Vec<_>>>()?;
-        let reads: Vec<_> = value_nodes.iter().cloned().map(NodeRead::Data).collect();
-        let found = read_in_parts(ensemble.leases.hold(lease)?.client(), &reads).await?;
+        let reads = NodeRead::values(&value_nodes);
+        let found = read_in_parts(ensemble.leases.find(lease)?.client(), &reads).await?;
         let entries = keys.iter().zip(&value_nodes).zip(found).filter_map(|((key, value_node), found)| {
             found.data().map(|(value, stat)| ensemble.entry(key.clone(), value_node, value, &stat))
         });
@@ -83,8 +82,8 @@ impl LockQueues for WaiterQueues {
 
     async fn until_deleted(&self, lease: &LeaseId, key: &Key, written: Revision) -> Result<bool> {
         let ensemble = self.0.open()?;
-        let hold = ensemble.leases.hold(lease)?;
-        reply(Call::Read, until_deleted(hold.client(), &ensemble.layout().value(key.as_bytes())?, written)).await
+        let lease = ensemble.leases.find(lease)?;
+        read_reply(until_deleted(lease.client(), &ensemble.layout().value(key.as_bytes())?, written)).await
     }
 
     /// The key is never created again, so no generation node has to record its deletion.

@@ -1,7 +1,7 @@
 //! Watches. A persistent recursive ZooKeeper watch reports which keys changed, but not their values. A background task, the
 //! *follower*, reads the keys that changed since the last batch and delivers them as the next batch (contract 7.6).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
@@ -14,12 +14,10 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::connection::login::Attempt;
 use crate::connection::status;
 use crate::error::is_lost;
 use crate::keys::snapshot::pending::Node;
 use crate::keys::snapshot::{Snapshot, Tracker};
-use crate::keys::tree;
 use crate::state::Ensemble;
 
 /// How many batches are buffered for a slow reader. While the buffer is full, only the names of changed keys are kept.
@@ -44,7 +42,7 @@ pub(crate) async fn open(ensemble: &Arc<Ensemble>, spec: &WatchSpec) -> Result<F
         }
         if after > position {
             check_past(ensemble, spec, after).await?;
-            follower.advance(after);
+            follower.position = follower.position.max(after.get().cast_signed());
             position = after;
         }
     }
@@ -63,7 +61,7 @@ pub(crate) async fn open(ensemble: &Arc<Ensemble>, spec: &WatchSpec) -> Result<F
 /// Rejects a revision that the store has not reached yet. Finding the store's current revision requires a write.
 async fn check_past(ensemble: &Ensemble, spec: &WatchSpec, after: Revision) -> Result<()> {
     let client = ensemble.sessions.client().await?;
-    let below = ensemble.layout().prefix(&tree::root(ensemble.layout(), &spec.range)?).unwrap_or_default();
+    let below = ensemble.layout().prefix(&ensemble.layout().root(&spec.range)?).unwrap_or_default();
     let current = match ensemble.pass_barrier(&client, &below).await? {
         Some(zxid) => Some(Revision::new(zxid.cast_unsigned())),
         None => status::newest_zxid(&ensemble.sessions, after).await,
@@ -117,11 +115,6 @@ impl Follower {
         Revision::new(self.position.cast_unsigned())
     }
 
-    /// Notes that nothing has changed up to this revision.
-    fn advance(&mut self, position: Revision) {
-        self.position = self.position.max(position.get().cast_signed());
-    }
-
     /// Registers the watch and reads the range. Returns the newest zxid that can have changed it.
     async fn begin(&mut self) -> Result<i64> {
         // A new session can find that the server was restored, which lowers `seen`.
@@ -130,11 +123,8 @@ impl Follower {
         let seen = self.ensemble.sessions.seen();
         let (snapshot, changed) = self.tracker.read_whole().await?;
         self.position = seen.max(snapshot.last);
-        for (value_node, node) in snapshot.nodes {
-            if let Some((key, value, stat)) = self.shown(node) {
-                let entry = self.ensemble.entry(key, &value_node, value, &stat);
-                self.remember(entry);
-            }
+        for entry in self.entries(snapshot.nodes) {
+            self.remember(entry);
         }
         Ok(changed)
     }
@@ -143,6 +133,12 @@ impl Follower {
     fn shown(&self, node: Node) -> Node {
         let all = self.range.as_single().is_some();
         node.filter(|(_, value, stat)| all || self.ensemble.layout().lists(value, stat))
+    }
+
+    /// Returns the entries that the watch shows, in key order.
+    fn entries(&self, nodes: HashMap<String, Node>) -> Vec<Entry> {
+        let shown = nodes.into_iter().filter_map(|(value_node, node)| Some((value_node, self.shown(node)?)));
+        self.ensemble.entries(shown)
     }
 
     fn remember(&mut self, mut entry: Entry) {
@@ -155,9 +151,10 @@ impl Follower {
 
     /// Delivers batches until the handle is closed, the reader is gone or the user may no longer read the range.
     async fn run(mut self, sender: mpsc::Sender<Result<Changes>>) {
-        let settings = Arc::clone(&self.ensemble.sessions.settings);
+        let sessions = Arc::clone(&self.ensemble.sessions);
+        let settings = &sessions.settings;
         loop {
-            let attempt = Attempt::begin(settings.login());
+            let identities = settings.identities();
             let mut closed = self.closed.clone();
             let step = tokio::select! {
                 biased;
@@ -166,7 +163,7 @@ impl Follower {
             };
             match step {
                 Ok(()) => self.backoff.reset(),
-                Err(error) if error.retry() == Retry::Safe || attempt.had_old_password(&error) => {
+                Err(error) if error.retry() == Retry::Safe || settings.had_old_password(identities, &error) => {
                     self.tracker.unregister();
                     self.backoff.pause_until_closed(&mut self.closed).await;
                 }
@@ -238,9 +235,7 @@ impl Follower {
     /// Like `changes_to`, but for a snapshot of the whole range. Returns a `Resync` if the store was restored to an older
     /// state.
     fn changes_to_whole(&mut self, snapshot: Snapshot) -> Option<Changes> {
-        let present = self
-            .ensemble
-            .entries(snapshot.nodes.into_iter().filter_map(|(value_node, node)| Some((value_node, self.shown(node)?))));
+        let present = self.entries(snapshot.nodes);
         let mut now: BTreeMap<Key, Option<Entry>> = self.known.keys().map(|key| (key.clone(), None)).collect();
         now.extend(present.iter().map(|entry| (entry.key.clone(), Some(entry.clone()))));
         let changed = self.changed(now);

@@ -1,5 +1,6 @@
 //! Limits a session's in-flight bytes and commits, because a server keeps each request and reply in its heap until sent.
 
+use std::mem::DropGuard;
 use std::ops::Deref;
 use std::sync::Arc;
 
@@ -48,10 +49,21 @@ impl Client {
     pub(crate) async fn spend<F: Future>(&self, bytes: usize, send: impl FnOnce() -> F) -> Result<F::Output> {
         let bytes = u32::try_from(bytes).unwrap_or(BYTES).min(BYTES);
         let permit = Arc::clone(&self.bytes).acquire_many_owned(bytes).await.map_err(|_| Gate::closed_error())?;
-        let mut in_flight = InFlight { client: &self.inner, permit: Some(permit) };
+        let in_flight = DropGuard::new(permit, |permit| self.release_after_reply(permit));
         let reply = send().await;
-        drop(in_flight.permit.take());
+        drop(DropGuard::dismiss(in_flight));
         Ok(reply)
+    }
+
+    /// Keeps the bytes of a cancelled call reserved until the server has replied.
+    fn release_after_reply(&self, permit: OwnedSemaphorePermit) {
+        let Ok(runtime) = Handle::try_current() else { return };
+        // Replies arrive in the order of their requests.
+        let later = self.exists("/");
+        runtime.spawn(async move {
+            let _ = later.await;
+            drop(permit);
+        });
     }
 
     pub(crate) async fn writer(&self) -> Result<SemaphorePermit<'_>> {
@@ -65,24 +77,5 @@ impl Client {
         }
         drop(permit);
         self.writers.acquire_many(WRITERS).await.map_err(|_| Gate::closed_error())
-    }
-}
-
-/// Keeps the bytes of a cancelled call reserved until the server has replied.
-struct InFlight<'a> {
-    client: &'a Session,
-    permit: Option<OwnedSemaphorePermit>,
-}
-
-impl Drop for InFlight<'_> {
-    fn drop(&mut self) {
-        let Some(permit) = self.permit.take() else { return };
-        let Ok(runtime) = Handle::try_current() else { return };
-        // Replies arrive in the order of their requests.
-        let later = self.client.exists("/");
-        runtime.spawn(async move {
-            let _ = later.await;
-            drop(permit);
-        });
     }
 }

@@ -1,7 +1,6 @@
 //! The session used for calls and watches. It is opened lazily and replaced when it ends.
 
 use std::fmt;
-use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -13,9 +12,9 @@ use kvdb_net::{Attempts, Call, Connector, Endpoint, OneStore, invalid, parse_end
 use parking_lot::Mutex;
 
 use crate::config::{AuthScheme, ZooKeeperConfig};
-use crate::connection::budget::Client;
+use crate::connection::Client;
 use crate::connection::identity::{self, StoreId};
-use crate::connection::login::{Attempt, Login};
+use crate::connection::login::Login;
 use crate::connection::wire::{Dialer, Purpose, Session, State, Target};
 use crate::error::{Cause, explain};
 use crate::znode::layout::Layout;
@@ -76,12 +75,25 @@ impl Settings {
     /// Runs `call`, and retries if it was denied and the password has changed.
     pub(crate) async fn authorized<T, F: Future<Output = Result<T>>>(&self, call: impl Fn() -> F) -> Result<T> {
         loop {
-            let attempt = Attempt::begin(self.login());
+            let identities = self.identities();
             match call().await {
-                Err(error) if attempt.had_old_password(&error) => {}
+                Err(error) if self.had_old_password(identities, &error) => {}
                 result => return result,
             }
         }
+    }
+
+    /// Returns how many `digest` identities the sessions have.
+    pub(crate) fn identities(&self) -> usize {
+        self.login().map_or(0, Login::identities)
+    }
+
+    /// Returns whether a call was denied, and the sessions have gained an identity since it began with `identities`. This rereads
+    /// the password file.
+    pub(crate) fn had_old_password(&self, identities: usize, error: &Error) -> bool {
+        let Some(login) = self.login().filter(|_| *error == ErrorKind::PermissionDenied) else { return false };
+        login.reload_identity();
+        login.identities() != identities
     }
 
     pub(crate) fn endpoints(&self) -> Vec<Endpoint> {
@@ -159,13 +171,13 @@ impl fmt::Debug for Settings {
 /// The session of a handle. `current` is never locked across an await.
 #[derive(Debug)]
 pub(crate) struct Sessions {
-    pub(crate) settings: Arc<Settings>,
-    current: Arc<Mutex<Option<Arc<Client>>>>,
+    pub(crate) settings: Settings,
+    current: Mutex<Option<Arc<Client>>>,
     attempts: Attempts,
     /// Counts calls to `close`. If the count changes while a session is being opened, that session is dropped.
-    closed: Arc<AtomicUsize>,
-    seen: Arc<AtomicI64>,
-    restores: Arc<AtomicUsize>,
+    closed: AtomicUsize,
+    seen: AtomicI64,
+    restores: AtomicUsize,
     undated_events: AtomicBool,
     /// The server has reported that it is not part of an ensemble.
     standalone: AtomicBool,
@@ -176,12 +188,12 @@ pub(crate) struct Sessions {
 impl Sessions {
     pub(crate) fn new(settings: Settings) -> Self {
         Self {
-            settings: Arc::new(settings),
-            current: Arc::default(),
+            settings,
+            current: Mutex::default(),
             attempts: Attempts::default(),
-            closed: Arc::default(),
-            seen: Arc::new(AtomicI64::new(1)),
-            restores: Arc::default(),
+            closed: AtomicUsize::new(0),
+            seen: AtomicI64::new(1),
+            restores: AtomicUsize::new(0),
             undated_events: AtomicBool::new(false),
             standalone: AtomicBool::new(false),
             asking: tokio::sync::Mutex::default(),
@@ -193,7 +205,7 @@ impl Sessions {
     /// # Errors
     /// Returns `Unavailable`, which is always safe to retry because nothing was sent, or `InvalidConfig` if the servers belong to
     /// different stores.
-    pub(crate) async fn client(&self) -> Result<Arc<Client>> {
+    pub(crate) async fn client(self: &Arc<Self>) -> Result<Arc<Client>> {
         loop {
             let current = self.current.lock().clone();
             match current {
@@ -208,33 +220,30 @@ impl Sessions {
         }
     }
 
-    async fn make(&self) -> Result<()> {
+    /// Opens a session, unless another call has done so in the meantime.
+    async fn make(self: &Arc<Self>) -> Result<()> {
         let present = || self.current.lock().as_ref().filter(|client| !client.has_ended()).map(|_| ());
-        let settings = Arc::clone(&self.settings);
-        let current = Arc::clone(&self.current);
-        let closed = Arc::clone(&self.closed);
-        let seen = Arc::clone(&self.seen);
-        let restores = Arc::clone(&self.restores);
-        let attempt = async move {
-            let before = closed.load(Ordering::Relaxed);
-            let client = settings.connect(settings.session_timeout, Purpose::Calls).await?;
-            // A server won't resume a session that has seen a newer zxid than its own, so every restore forces a new
-            // session and is detected here.
-            let known = seen.load(Ordering::Relaxed);
-            if known > 1 {
-                let zxid = reply(Call::Read, client.refused_write()).await?;
-                if zxid < known {
-                    seen.store(zxid, Ordering::Relaxed);
-                    restores.fetch_add(1, Ordering::Relaxed);
-                }
+        self.attempts.make(present, Arc::clone(self).replace_session()).await
+    }
+
+    async fn replace_session(self: Arc<Self>) -> Result<()> {
+        let before = self.closed.load(Ordering::Relaxed);
+        let client = self.settings.connect(self.settings.session_timeout, Purpose::Calls).await?;
+        // A server won't resume a session that has seen a newer zxid than its own, so every restore forces a new
+        // session and is detected here.
+        let known = self.seen();
+        if known > 1 {
+            let zxid = read_reply(client.refused_write()).await?;
+            if zxid < known {
+                self.seen.store(zxid, Ordering::Relaxed);
+                self.restores.fetch_add(1, Ordering::Relaxed);
             }
-            let mut current = current.lock();
-            if closed.load(Ordering::Relaxed) == before {
-                *current = Some(Arc::new(client));
-            }
-            Ok(())
-        };
-        self.attempts.make(present, attempt).await
+        }
+        let mut current = self.current.lock();
+        if self.closed.load(Ordering::Relaxed) == before {
+            *current = Some(Arc::new(client));
+        }
+        Ok(())
     }
 
     /// Ends the session once no call and no watch uses it.
@@ -286,7 +295,7 @@ impl Sessions {
     pub(crate) async fn fresh<T>(&self, client: &Client, read: impl Future<Output = Result<T>>) -> Result<T> {
         let caught_up = self.catch_up(client);
         let result = read.await;
-        reply(Call::Read, caught_up).await?;
+        read_reply(caught_up).await?;
         result
     }
 
@@ -296,8 +305,9 @@ impl Sessions {
     }
 }
 
-pub(crate) async fn reply<T>(call: Call, request: impl Future<Output = Result<T, Cause>>) -> Result<T> {
-    request.await.map_err(|cause| explain(call, cause))
+/// Awaits the reply to a request that is safe to repeat.
+pub(crate) async fn read_reply<T>(request: impl Future<Output = Result<T, Cause>>) -> Result<T> {
+    request.await.map_err(|cause| explain(Call::Read, cause))
 }
 
 #[cfg(test)]

@@ -76,7 +76,7 @@ impl Login {
         if self.scheme == AuthScheme::Sasl || self.hash.get().is_some() {
             return Ok(());
         }
-        'directories: for directory in path::upwards(path::parent(new)) {
+        'directories: for directory in path::ancestors(new) {
             for hash in HASHES {
                 match grants_cdrw(client, directory, &[self.acl_with(hash)]).await {
                     Ok(true) => {
@@ -118,6 +118,13 @@ impl Login {
         self.scheme == AuthScheme::Sasl && *error == ErrorKind::Unauthenticated && self.password.reload(old)
     }
 
+    /// Rereads the password file after a denial, and adds an identity if the `digest` password has changed.
+    pub(crate) fn reload_identity(&self) {
+        if self.scheme == AuthScheme::Digest && self.password.reload(&self.password()) {
+            self.add_identity();
+        }
+    }
+
     fn credentials(&self) -> Secret {
         Secret::new(format!("{}:{}", self.name, self.password().reveal()))
     }
@@ -128,28 +135,6 @@ impl Login {
         if self.scheme == AuthScheme::Digest && !identities.contains(&credentials) {
             identities.push(credentials);
         }
-    }
-}
-
-/// One attempt of a call.
-pub(crate) struct Attempt<'a> {
-    login: Option<&'a Login>,
-    identities: usize,
-}
-
-impl<'a> Attempt<'a> {
-    pub(crate) fn begin(login: Option<&'a Login>) -> Self {
-        Self { login, identities: login.map_or(0, Login::identities) }
-    }
-
-    /// Returns whether the attempt was denied, and the sessions have gained an identity since it began. This rereads the password
-    /// file.
-    pub(crate) fn had_old_password(&self, error: &Error) -> bool {
-        let Some(login) = self.login.filter(|_| *error == ErrorKind::PermissionDenied) else { return false };
-        if login.scheme == AuthScheme::Digest && login.password.reload(&login.password()) {
-            login.add_identity();
-        }
-        login.identities() != self.identities
     }
 }
 

@@ -8,7 +8,7 @@ use futures_util::{FutureExt, StreamExt};
 use kvdb_core::{Result, Revision};
 use kvdb_net::{Endpoint, invalid};
 
-use crate::connection::client::{Sessions, Settings};
+use crate::connection::{Sessions, Settings};
 
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Server {

@@ -6,21 +6,21 @@ use std::error::Error as _;
 use std::sync::Arc;
 
 use futures_util::future::{OptionFuture, try_join_all};
-use kvdb_core::{Batch, Entry, Error, ErrorKind, Guard, Key, LeaseId, Op, OpResult, Outcome, Result, Retry, Revision};
+use kvdb_core::{Batch, Error, ErrorKind, Guard, LeaseId, Op, OpResult, Outcome, Result, Retry, Revision};
 use kvdb_net::{Call, key_of};
 
-use crate::connection::budget::Client;
+use crate::connection::Client;
 use crate::connection::wire::{Multi, Write};
-use crate::error::{Cause, contention, explain, lease_gone, mismatched, unanswered};
+use crate::error::{Cause, contention, explain, interrupted, lease_gone, mismatched, unanswered};
 use crate::keys::anchor::Anchors;
 use crate::keys::counters::with_exact_versions;
 use crate::keys::inheritance::Chosen;
 use crate::keys::parents::{self, Parents, Removal};
-use crate::keys::plan::{self, Act, LeaseOwner, Plan, Role, Step, Unusable, View};
+use crate::keys::plan::{self, Act, Plan, Role, Step, Unusable, View};
 use crate::keys::view::Fresh;
 use crate::state::Ensemble;
 use crate::state::acls::Lookup;
-use crate::state::leases::Hold;
+use crate::state::leases::Lease;
 use crate::znode::layout::{Layout, RESERVED};
 use crate::znode::{Acl, Mode, Stat, acl, path};
 
@@ -71,33 +71,23 @@ impl Ensemble {
         let Some(lease) = lease else {
             let client = self.sessions.client().await?;
             let before = self.leases.writes();
-            let written = self.write(&client, batch, None, listed).await?;
+            let written = self.write(&client, batch, listed).await?;
             self.detach(batch, &written.outcome, before);
             return Ok(written);
         };
         // Spawn the write so that it completes even if the caller is cancelled. The lease must track every key that may be
         // attached to it.
-        let hold = self.leases.hold(lease)?;
-        let (ensemble, batch, lease) = (Arc::clone(self), batch.clone(), lease.clone());
+        let lease = self.leases.find(lease)?;
+        let ensemble = Arc::clone(self);
+        let batch = batch.clone();
         let listed = listed.map(str::to_owned);
-        let task =
-            tokio::spawn(async move { ensemble.write_with_lease(&lease, hold, &batch, listed.as_deref()).await });
-        task.await.map_err(|source| {
-            Error::new(ErrorKind::Internal, "the commit's task ended early")
-                .with_retry(Retry::Ambiguous)
-                .with_source(source)
-        })?
+        let task = tokio::spawn(async move { ensemble.write_with_lease(&lease, &batch, listed.as_deref()).await });
+        task.await.map_err(|source| interrupted("the commit's task ended early", source))?
     }
 
-    async fn write_with_lease(
-        &self,
-        lease: &LeaseId,
-        hold: Hold,
-        batch: &Batch,
-        listed: Option<&str>,
-    ) -> Result<Written> {
+    async fn write_with_lease(&self, lease: &Lease, batch: &Batch, listed: Option<&str>) -> Result<Written> {
         // While this guard is held, this handle does not end the lease.
-        let _writing = hold.writing().await?;
+        let _writing = lease.begin_write().await?;
         self.sessions.settings.check_one_store().await?;
         let mut puts = HashMap::new();
         for op in &batch.ops {
@@ -106,25 +96,25 @@ impl Ensemble {
             }
         }
         let leased: Vec<String> = puts.keys().cloned().collect();
-        let _reserved = hold.reserve(&self.sessions, &leased).await?;
-        let lease_owner = LeaseOwner { lease: lease.clone(), session: hold.session() };
-        let began = self.leases.begin(&hold, puts, self.sessions.seen());
-        let outcome =
-            self.write(hold.client(), batch, Some(&lease_owner), listed).await.map_err(|error| match error.source() {
-                // With this error nothing was written.
-                Some(cause) if cause.downcast_ref() == Some(&Cause::SessionExpired) => lease_gone(),
-                _ => error,
-            });
+        let _reserved = lease.reserve(&self.sessions, &leased).await?;
+        let began = self.leases.begin(lease, puts, self.sessions.seen());
+        let outcome = self.write(lease.client(), batch, listed).await.map_err(|error| match error.source() {
+            // With this error nothing was written.
+            Some(cause) if cause.downcast_ref() == Some(&Cause::SessionExpired) => lease_gone(),
+            _ => error,
+        });
         match outcome.as_ref().map(|written| &written.outcome) {
             Ok(committed @ Outcome::Committed { revision, .. }) => {
                 self.detach(batch, committed, began);
                 for value_node in &leased {
-                    self.leases.attach(value_node, &hold, *revision, began);
+                    self.leases.attach(value_node, lease, *revision, began);
                 }
             }
             Ok(Outcome::Conflict) => {
                 self.leases.reject(&leased, began);
-                hold.release(&leased);
+                for value_node in &leased {
+                    lease.release(value_node);
+                }
             }
             Err(error) if error.retry() == Retry::Ambiguous => self.leases.lose(began),
             Err(_) => self.leases.reject(&leased, began),
@@ -141,15 +131,9 @@ impl Ensemble {
         }
     }
 
-    pub(crate) async fn write(
-        &self,
-        client: &Client,
-        batch: &Batch,
-        lease_owner: Option<&LeaseOwner>,
-        listed: Option<&str>,
-    ) -> Result<Written> {
+    pub(crate) async fn write(&self, client: &Client, batch: &Batch, listed: Option<&str>) -> Result<Written> {
         let mut parents = Parents::default();
-        let written = self.write_in_rounds(client, batch, lease_owner, listed, &mut parents).await?;
+        let written = self.write_in_rounds(client, batch, listed, &mut parents).await?;
         if written.outcome == Outcome::Conflict {
             parents.abandon(client, &self.sessions.settings).await;
         }
@@ -160,7 +144,6 @@ impl Ensemble {
         &self,
         client: &Client,
         batch: &Batch,
-        lease_owner: Option<&LeaseOwner>,
         listed: Option<&str>,
         parents: &mut Parents,
     ) -> Result<Written> {
@@ -181,12 +164,11 @@ impl Ensemble {
                 continue;
             }
             view.no_probes = no_probes;
-            let steps = match plan::plan(self.layout(), batch, &view, lease_owner)? {
+            let steps = match plan::plan(self.layout(), batch, &view, client.id())? {
                 Plan::Steps(steps) => steps,
                 Plan::MissingGeneration(generation) => {
-                    unusable
-                        .denied
-                        .extend(parents::create(self, client, &[], &[&generation], Removal::AfterUse).await?);
+                    let denied = parents::create(self, client, &[], &[&generation], Removal::AfterUse).await?;
+                    unusable.denied.extend(denied);
                     continue;
                 }
                 Plan::Conflict { surely: true } => return Ok(Outcome::Conflict.into()),
@@ -201,7 +183,7 @@ impl Ensemble {
                 }
             };
             if let Some(login) = self.sessions.settings.login()
-                && let Some(new) = steps.iter().find(|step| matches!(step.act, Act::Create { .. }))
+                && let Some(new) = steps.iter().find(|step| step.creates())
             {
                 login.learn_hash(client, &new.path).await?;
             }
@@ -226,13 +208,12 @@ impl Ensemble {
                 }
                 continue;
             }
-            let lacks_parent = |step: &Step| {
-                matches!(step.act, Act::Create { .. }) && view.parents.get(path::parent(&step.path)) == Some(&None)
-            };
+            let lacks_parent =
+                |step: &Step| step.creates() && view.parents.get(path::parent(&step.path)) == Some(&None);
             if view.generations.values().any(Option::is_none)
                 || (!parents.has_created() && steps.iter().any(lacks_parent))
             {
-                unusable.denied.extend(self.create_parents(client, &steps, parents).await?);
+                unusable.denied.extend(parents.create(self, client, &steps).await?);
                 if view.unusable != unusable {
                     continue;
                 }
@@ -254,7 +235,7 @@ impl Ensemble {
             };
             let (step, cause) = match client.spend(bytes * WRITE_WEIGHT, send).await? {
                 Ok(Multi::Applied { zxid, stats }) => {
-                    let outcome = self.committed(batch, &view, lease_owner, &steps, &stats, zxid)?;
+                    let outcome = self.committed(batch, &view, &steps, &stats, zxid)?;
                     let children = OptionFuture::from(listing).await.and_then(Result::ok);
                     return Ok(Written { outcome, children });
                 }
@@ -285,21 +266,12 @@ impl Ensemble {
                     known = Some((view, shown));
                 }
                 Verdict::MissingParent => {
-                    unusable.denied.extend(self.create_parents(client, &steps, parents).await?);
+                    unusable.denied.extend(parents.create(self, client, &steps).await?);
                     known = Some((view, shown));
                 }
             }
         }
         Err(contention())
-    }
-
-    /// Creates the parent nodes and generation nodes that these steps need. Returns the denied generation nodes.
-    async fn create_parents(&self, client: &Client, steps: &[Step], parents: &mut Parents) -> Result<Vec<String>> {
-        let creates = steps.iter().filter(|step| matches!(step.act, Act::Create { .. }));
-        let value_nodes: Vec<&str> = creates.map(|step| step.path.as_str()).collect();
-        let generations = steps.iter().filter(|step| step.role == Role::Generation);
-        let own: Vec<&str> = generations.map(|step| step.path.as_str()).collect();
-        parents.create(self, client, &value_nodes, &own).await
     }
 
     /// Returns the generation nodes that the steps rely on, although someone who can replace a key may not update them.
@@ -337,7 +309,6 @@ impl Ensemble {
         &self,
         batch: &Batch,
         view: &View,
-        lease_owner: Option<&LeaseOwner>,
         steps: &[Step],
         stats: &[Option<Stat>],
         zxid: i64,
@@ -357,24 +328,10 @@ impl Ensemble {
             };
             let is_write = |step: &Step| step.role == Role::Op(index) && !matches!(step.act, Act::Check(_));
             let stat = steps.iter().zip(stats).rfind(|(step, _)| is_write(step)).and_then(|(_, stat)| *stat);
-            let theirs = stat.map(|stat| stat.ephemeral_owner).filter(|owner| *owner != 0 && lease.is_none());
-            let (created, version) = match stat {
-                Some(stat) => (Revision::new(stat.czxid.cast_unsigned()), u64::from(stat.version.cast_unsigned()) + 1),
-                None => (Revision::new(zxid.cast_unsigned()), 1),
-            };
-            let entry = Entry {
-                key: Key::clone(key),
-                value: value.clone(),
-                created,
-                modified: Revision::new(zxid.cast_unsigned()),
-                version: Some(version),
-                lease: lease
-                    .as_ref()
-                    .and(lease_owner)
-                    .map(|lease_owner| lease_owner.lease.clone())
-                    .or(theirs.map(LeaseId::Number)),
-                ttl: None,
-            };
+            // The reply to a create has no `Stat`.
+            let stat = Stat { mzxid: zxid, ..stat.unwrap_or(Stat { czxid: zxid, ..Stat::default() }) };
+            let owner = (stat.ephemeral_owner != 0).then_some(LeaseId::Number(stat.ephemeral_owner));
+            let entry = stat.entry(key.clone(), value.clone(), lease.clone().or(owner));
             Ok(OpResult::Put { entry, previous })
         };
         let results = batch.ops.iter().enumerate().map(|(index, op)| result_of(index, op)).collect::<Result<_>>()?;

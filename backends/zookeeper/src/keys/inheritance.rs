@@ -57,18 +57,16 @@ impl Acls {
             if is_replacement || own.is_none() {
                 choices.push(async move {
                     let kept = if is_replacement { kept(client, &step.path, own).await? } else { None };
-                    Ok::<_, Error>((index, kept))
+                    Ok::<_, Error>((index, step, kept))
                 });
             }
         }
         let mut directories: BTreeMap<&str, Vec<usize>> = BTreeMap::new();
-        for (index, kept) in try_join_all(choices).await? {
-            match (kept, steps.get(index)) {
-                (Some(kept), _) => drop(chosen.by_step.insert(index, kept)),
-                (None, Some(step)) if own.is_none() => {
-                    directories.entry(path::parent(&step.path)).or_default().push(index)
-                }
-                _ => {}
+        for (index, step, kept) in try_join_all(choices).await? {
+            if let Some(kept) = kept {
+                chosen.by_step.insert(index, kept);
+            } else if own.is_none() {
+                directories.entry(path::parent(&step.path)).or_default().push(index);
             }
         }
         let inherited = directories.keys().map(|directory| self.inherit(client, directory, view.stat_of(directory)));

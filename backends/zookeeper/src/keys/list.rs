@@ -12,9 +12,9 @@ use kvdb_core::backend::Annotation;
 use kvdb_core::{Consistency, Entry, Fetched, Key, KeyRange, Page, Result, Revision, Scan};
 use kvdb_net::pages;
 
-use crate::connection::budget::Client;
+use crate::connection::Client;
 use crate::keys::snapshot;
-use crate::keys::tree::{Known, Nodes, Reading, explore, read, root};
+use crate::keys::tree::{Known, Nodes, Reading, explore, read};
 use crate::state::Ensemble;
 use crate::znode::layout::Layout;
 use crate::znode::{Stat, path};
@@ -35,8 +35,8 @@ async fn read_first(
         let directories = known.directories.clone();
         // The read adds the other value nodes again.
         known.value_nodes = known.first(limit, scan);
-        let (reading, at_once) = read(client, range, known, true).await?;
-        if !at_once {
+        let reading = read(client, range, known, true).await?;
+        if !reading.at_once {
             break;
         }
         if !known.directories.is_subset(&directories) {
@@ -65,7 +65,7 @@ impl Ensemble {
             let Fetched { entry, revision } = self.get(key, how).await?;
             return Ok(split(revision.get().cast_signed(), entry.into_iter().collect()));
         }
-        let root = root(self.layout(), range)?;
+        let root = self.layout().root(range)?;
         let client = self.sessions.client().await?;
         let below = self.layout().prefix(&root).unwrap_or_default();
         let shown = self.begin_read(&client, how.consistency, &below).await?;
@@ -84,8 +84,8 @@ impl Ensemble {
         }
         let rounds = if values && known.is_large() { 0 } else { ROUNDS };
         for _ in 0..rounds {
-            let (mut reading, at_once) = read(&client, range, &mut known, values).await?;
-            if !reading.unknown && at_once {
+            let mut reading = read(&client, range, &mut known, values).await?;
+            if !reading.unknown && reading.at_once {
                 self.sessions.note(reading.newest);
                 let newest = shown.max(reading.newest);
                 let paths = known.directories.iter().chain(known.value_nodes.keys());
@@ -99,7 +99,7 @@ impl Ensemble {
                 names.sort_unstable();
                 return Ok(pages(Revision::new(newest.cast_unsigned()), Vec::new(), names, scan));
             }
-            if !at_once {
+            if !reading.at_once {
                 break;
             }
             explore(&client, range, &mut known).await?;

@@ -11,8 +11,8 @@ use kvdb_core::{Error, ErrorKind, Result};
 use kvdb_net::Call;
 
 use crate::config::REQUEST_BYTES;
-use crate::connection::budget::Client;
-use crate::connection::wire;
+use crate::connection::Client;
+use crate::connection::wire::{Found, NodeRead};
 use crate::error::{Cause, explain, mismatched};
 use crate::znode::{Stat, path};
 
@@ -50,44 +50,6 @@ const READ_BYTES: usize = 16;
 
 /// The fixed overhead of a multi-read request.
 const FRAME_BYTES: usize = 64;
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum NodeRead {
-    Data(String),
-    Children(String),
-    /// The `Stat` of a generation node or a key's parent. Its data is usually empty, and it can belong to another user.
-    Stat(String),
-}
-
-impl NodeRead {
-    fn path(&self) -> &str {
-        match self {
-            Self::Data(path) | Self::Children(path) | Self::Stat(path) => path,
-        }
-    }
-
-    fn is_waiter(&self) -> bool {
-        matches!(self, Self::Data(path) if path.contains("/_kvdb/lock/") && path::is_value_node(path))
-    }
-}
-
-#[derive(Debug)]
-pub(crate) enum Found {
-    Data(Bytes, Stat),
-    Children(Vec<String>),
-    Absent,
-    /// The user may not read the znode of this [`NodeRead::Stat`].
-    Denied,
-}
-
-impl Found {
-    pub(crate) fn data(self) -> Option<(Bytes, Stat)> {
-        match self {
-            Self::Data(data, stat) => Some((data, stat)),
-            _ => None,
-        }
-    }
-}
 
 pub(crate) struct Results {
     /// In the order of the reads.
@@ -134,6 +96,10 @@ async fn measure(client: &Client, estimates: &mut [&mut Estimate<'_>]) -> Result
     Ok(())
 }
 
+fn is_waiter(read: &NodeRead) -> bool {
+    matches!(read, NodeRead::Data(path) if path.contains("/_kvdb/lock/") && path::is_value_node(path))
+}
+
 /// Estimates each result's size. Queries the server, unless even the largest possible values would fit in one reply.
 async fn sizes(client: &Client, reads: &[NodeRead]) -> Result<Vec<usize>> {
     let largest = |read: &NodeRead| if matches!(read, NodeRead::Stat(_)) { RESULT_BYTES } else { client.request_bytes };
@@ -144,9 +110,9 @@ async fn sizes(client: &Client, reads: &[NodeRead]) -> Result<Vec<usize>> {
     let mut estimates: Vec<_> = reads.iter().map(|read| Estimate { read, bytes: WAITER_BYTES }).collect();
     let mut positions = (0..SAMPLE_STEP).cycle();
     let (mut assumed, mut measured): (Vec<_>, Vec<_>) =
-        estimates.iter_mut().partition(|estimate| estimate.read.is_waiter() && positions.next() != Some(0));
+        estimates.iter_mut().partition(|estimate| is_waiter(estimate.read) && positions.next() != Some(0));
     measure(client, &mut measured).await?;
-    let sample = measured.iter().filter(|estimate| estimate.read.is_waiter());
+    let sample = measured.iter().filter(|estimate| is_waiter(estimate.read));
     // The largest size is zero if every sampled waiter has left, and then the others may still be large.
     let is_small = matches!(sample.map(|estimate| estimate.bytes).max(), Some(1..=WAITER_BYTES));
     let sizes = measured.iter().chain(&assumed).map(|estimate| estimate.bytes + RESULT_BYTES);
@@ -157,13 +123,13 @@ async fn sizes(client: &Client, reads: &[NodeRead]) -> Result<Vec<usize>> {
 }
 
 #[derive(Default)]
-struct Request<'a> {
+struct MultiRead<'a> {
     reads: Vec<&'a NodeRead>,
     bytes: usize,
     reply_bytes: usize,
 }
 
-impl Request<'_> {
+impl MultiRead<'_> {
     /// Splits a request that the server has refused. Each part keeps the whole estimate, because it may have all large values.
     fn parts(&self) -> Result<impl DoubleEndedIterator<Item = Self>> {
         if let [read] = self.reads[..] {
@@ -178,8 +144,9 @@ impl Request<'_> {
     }
 }
 
-async fn split<'a>(client: &Client, reads: &'a [NodeRead]) -> Result<Vec<Request<'a>>> {
-    let (mut requests, mut last) = (Vec::new(), Request::default());
+async fn split<'a>(client: &Client, reads: &'a [NodeRead]) -> Result<Vec<MultiRead<'a>>> {
+    let mut requests = Vec::new();
+    let mut last = MultiRead::default();
     let sizes = sizes(client, reads).await?;
     for (read, reply_bytes) in reads.iter().zip(sizes) {
         let bytes = read.path().len() + READ_BYTES;
@@ -218,10 +185,14 @@ pub(crate) async fn read_nodes(client: &Client, reads: &[NodeRead]) -> Result<Re
     send_all(client, split(client, reads).await?).await
 }
 
+/// Reads the data of one node. Returns `None` if it is absent.
+pub(crate) async fn read_node(client: &Client, path: &str) -> Result<Option<(Bytes, Stat)>> {
+    Ok(read_nodes(client, &[NodeRead::Data(path.to_owned())]).await?.found.pop().and_then(Found::data))
+}
+
 /// Sends one request after another, and splits those that the server refuses.
-async fn send_all(client: &Client, requests: Vec<Request<'_>>) -> Result<Results> {
-    let mut results = Results { found: Vec::new(), at_once: requests.len() == 1 };
-    let mut unsent = requests;
+async fn send_all(client: &Client, mut unsent: Vec<MultiRead<'_>>) -> Result<Results> {
+    let mut results = Results { found: Vec::new(), at_once: unsent.len() == 1 };
     unsent.reverse();
     while let Some(request) = unsent.pop() {
         match send(client, &request).await? {
@@ -253,7 +224,8 @@ pub(crate) async fn read_in_parts(client: &Client, reads: &[NodeRead]) -> Result
         {
             let is_small = largest.is_some_and(|largest| largest <= client.request_bytes / SMALL_VALUE_SHARE);
             let reply_bytes = part.len() * client.request_bytes / if is_small { SMALL_VALUE_SHARE } else { 1 };
-            pending.push_back(send_all(client, vec![Request { reads: part.iter().collect(), bytes: 0, reply_bytes }]));
+            pending
+                .push_back(send_all(client, vec![MultiRead { reads: part.iter().collect(), bytes: 0, reply_bytes }]));
         }
         let Some(Results { found: part, .. }) = pending.next().await.transpose()? else { return Ok(found) };
         let sizes = part.iter().map(|node| if let Found::Data(value, _) = node { value.len() } else { 0 });
@@ -278,36 +250,31 @@ pub(crate) async fn is_current(client: &Client, reads: &[NodeRead], found: &[Fou
     let paths: Vec<&str> = reads.iter().map(NodeRead::path).collect();
     let stats = stats(client, &paths).await?;
     Ok(reads.iter().zip(found).zip(stats).all(|((read, found), now)| match (read, found, now) {
-        (NodeRead::Stat(_), ..) | (_, Found::Absent, Ok(None)) => true,
+        (NodeRead::Stat(_), ..) | (_, Found::Failed(Cause::NoNode), Ok(None)) => true,
         (_, Found::Data(_, then), Ok(Some(now))) => now.mzxid <= then.mzxid,
         _ => false,
     }))
 }
 
-/// Returns `None` if the request exceeds a limit of the server.
-async fn send(client: &Client, request: &Request<'_>) -> Result<Option<Vec<Found>>> {
-    let reads = request.reads.iter().map(|read| match read {
-        NodeRead::Data(path) | NodeRead::Stat(path) => wire::Read::Data(path),
-        NodeRead::Children(path) => wire::Read::Children(path),
-    });
-    let reads: Vec<wire::Read<'_>> = reads.collect();
-    let results = match client.spend(request.bytes + request.reply_bytes, || client.multi_read(reads)).await? {
+/// Returns `None` if the request exceeds a limit of the server. A result has failed only if its znode is absent, or if the user may
+/// not read the znode of a [`NodeRead::Stat`].
+async fn send(client: &Client, request: &MultiRead<'_>) -> Result<Option<Vec<Found>>> {
+    let bytes = request.bytes + request.reply_bytes;
+    let mut results = match client.spend(bytes, || client.multi_read(&request.reads)).await? {
         Err(Cause::BadArguments) => return Ok(None),
         results => results.map_err(|cause| explain(Call::Read, cause))?,
     };
     if results.len() != request.reads.len() {
         return Err(mismatched());
     }
-    let found = request.reads.iter().zip(results).map(|(read, result)| match result {
-        wire::Found::Data(data, stat) => {
-            let stat = last_change(&data, stat);
-            Ok(Found::Data(data, stat))
+    for (read, found) in request.reads.iter().zip(&mut results) {
+        match found {
+            Found::Data(data, stat) => *stat = last_change(data, *stat),
+            Found::Children(_) | Found::Failed(Cause::NoNode) => {}
+            Found::Failed(Cause::NoAuth) if matches!(read, NodeRead::Stat(_)) => {}
+            Found::Failed(Cause::NoAuth) => return Err(unreadable(read)),
+            Found::Failed(cause) => return Err(explain(Call::Read, *cause)),
         }
-        wire::Found::Children(children) => Ok(Found::Children(children)),
-        wire::Found::Failed(Cause::NoNode) => Ok(Found::Absent),
-        wire::Found::Failed(Cause::NoAuth) if matches!(read, NodeRead::Stat(_)) => Ok(Found::Denied),
-        wire::Found::Failed(Cause::NoAuth) => Err(unreadable(read)),
-        wire::Found::Failed(cause) => Err(explain(Call::Read, cause)),
-    });
-    found.collect::<Result<_>>().map(Some)
+    }
+    Ok(Some(results))
 }

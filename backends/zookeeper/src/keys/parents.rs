@@ -7,9 +7,10 @@ use futures_util::future::{join_all, try_join_all};
 use kvdb_core::{Error, ErrorKind, Result};
 use kvdb_net::Call;
 
-use crate::connection::client::Settings;
+use crate::connection::Settings;
 use crate::connection::wire::{Multi, Session, Write};
 use crate::error::{Cause, explain};
+use crate::keys::plan::{Role, Step};
 use crate::state::Ensemble;
 use crate::state::acls::Lookup;
 use crate::znode::layout::RESERVED;
@@ -37,15 +38,18 @@ impl Parents {
         self.has_created
     }
 
-    /// Like [`create`]. If a commit needs its parents a second time, the servers have probably removed them, so they now
-    /// stay until they are used.
+    /// Creates the parent nodes and generation nodes that these steps need. Returns the denied generation nodes.
+    ///
+    /// If a commit needs its parents a second time, the servers have probably removed them, so they now stay until they are used.
     pub(crate) async fn create(
         &mut self,
         ensemble: &Ensemble,
         client: &Session,
-        value_nodes: &[&str],
-        generations: &[&str],
+        steps: &[Step],
     ) -> Result<Vec<String>> {
+        let value_nodes: Vec<&str> = steps.iter().filter(|step| step.creates()).map(|step| &*step.path).collect();
+        let generations = steps.iter().filter(|step| step.role == Role::Generation);
+        let generations: Vec<&str> = generations.map(|step| &*step.path).collect();
         let removal = if self.has_created { Removal::AfterUse } else { Removal::WhenEmpty };
         self.has_created = true;
         if removal == Removal::AfterUse {
@@ -53,7 +57,7 @@ impl Parents {
             let containers = directories.filter(|path| *path != "/" && !ensemble.layout().is_plain(path));
             self.awaiting_use.extend(containers.map(str::to_owned));
         }
-        create(ensemble, client, value_nodes, generations, removal).await
+        create(ensemble, client, &value_nodes, &generations, removal).await
     }
 
     /// Lets the servers remove the containers of a refused write, by adding and deleting a child in each. A failure leaves
@@ -88,7 +92,7 @@ pub(crate) async fn create(
 ) -> Result<Vec<String>> {
     let barriers: BTreeSet<String> = generations.iter().map(|node| path::barrier_beside(node)).collect();
     let own: BTreeSet<&str> = barriers.iter().map(String::as_str).chain(generations.iter().copied()).collect();
-    let directories = value_nodes.iter().chain(&own).flat_map(|node| path::upwards(path::parent(node)));
+    let directories = value_nodes.iter().chain(&own).flat_map(|node| path::ancestors(node));
     // A directory sorts before everything below it.
     let paths: BTreeSet<&str> = directories.chain(own.iter().copied()).collect();
     let lookups = try_join_all(paths.iter().map(|path| ensemble.acls.read(client, path))).await?;

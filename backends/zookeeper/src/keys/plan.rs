@@ -18,7 +18,7 @@ use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use kvdb_core::{Batch, Error, ErrorKind, Guard, Key, LeaseId, Op, Result, Revision};
+use kvdb_core::{Batch, Error, ErrorKind, Guard, Key, Op, Result, Revision};
 use kvdb_net::key_of;
 
 use crate::znode::layout::Layout;
@@ -66,19 +66,13 @@ impl View {
 
     /// The nearest existing directory above a path.
     fn directory_above<'p>(&self, path: &'p str) -> &'p str {
-        let mut directory = path::parent(path);
-        while directory != "/" && matches!(self.directories.get(directory), Some(None)) {
-            directory = path::parent(directory);
-        }
-        directory
+        path::ancestors(path).find(|directory| !self.is_missing(directory)).unwrap_or("/")
     }
-}
 
-/// The lease that a batch attaches to, and its session.
-#[derive(Clone, Debug)]
-pub(crate) struct LeaseOwner {
-    pub(crate) lease: LeaseId,
-    pub(crate) session: i64,
+    /// Returns whether a directory was read and does not exist.
+    fn is_missing(&self, directory: &str) -> bool {
+        matches!(self.directories.get(directory), Some(None))
+    }
 }
 
 /// What a step of a multi is for.
@@ -119,6 +113,12 @@ pub(crate) struct Step {
     pub(crate) role: Role,
     pub(crate) path: String,
     pub(crate) act: Act,
+}
+
+impl Step {
+    pub(crate) const fn creates(&self) -> bool {
+        matches!(self.act, Act::Create { .. })
+    }
 }
 
 #[derive(Debug)]
@@ -242,30 +242,25 @@ fn probe(view: &View, directory: &str) -> Result<[Step; 2]> {
 
 /// Creates the missing directories above the new keys of a batch, in the plain layout.
 fn missing_directories(layout: Layout, view: &View, writes: &[Step]) -> Vec<Step> {
-    let made = |step: &&Step| matches!(step.act, Act::Create { .. });
-    let ours: BTreeSet<&str> = writes.iter().filter(made).map(|step| step.path.as_str()).collect();
+    let ours: BTreeSet<&str> = writes.iter().filter(|step| step.creates()).map(|step| step.path.as_str()).collect();
     let deleted: BTreeSet<&str> =
         writes.iter().filter(|step| matches!(step.act, Act::Delete(_))).map(|step| step.path.as_str()).collect();
-    let mut missing = BTreeSet::new();
-    for path in ours.iter().filter(|path| layout.is_plain(path)) {
-        let mut directory = path::parent(path);
-        while directory != "/" {
-            let is_there = !matches!(view.directories.get(directory), Some(None)) && !deleted.contains(directory);
-            if !is_there && !ours.contains(directory) {
-                missing.insert(directory);
-            }
-            directory = path::parent(directory);
-        }
-    }
+    let missing: BTreeSet<&str> = ours
+        .iter()
+        .filter(|path| layout.is_plain(path))
+        .flat_map(|path| path::ancestors(path))
+        .filter(|directory| *directory != "/" && !ours.contains(directory))
+        .filter(|directory| view.is_missing(directory) || deleted.contains(directory))
+        .collect();
     let act = || Act::Create { value: Bytes::new(), ephemeral: false };
     missing.into_iter().map(|path| Step { role: Role::Directory, path: path.to_owned(), act: act() }).collect()
 }
 
-/// Returns the steps that write a batch, given what was read of its keys.
+/// Returns the steps that write a batch, given what was read of its keys. `session` is the id of the session that will send them.
 ///
 /// The multi first proves that the view is still current, by generation nodes and probes. It then checks the guards on keys that
 /// it doesn't write, and writes last.
-pub(crate) fn plan(layout: Layout, batch: &Batch, view: &View, lease_owner: Option<&LeaseOwner>) -> Result<Plan> {
+pub(crate) fn plan(layout: Layout, batch: &Batch, view: &View, session: i64) -> Result<Plan> {
     let guard_nodes = batch.guards.iter().map(|guard| layout.value(guard.key().as_bytes()));
     let guard_nodes = guard_nodes.collect::<Result<Vec<String>>>()?;
     if let Some(conflict) = find_conflict(batch, &guard_nodes, view) {
@@ -277,7 +272,7 @@ pub(crate) fn plan(layout: Layout, batch: &Batch, view: &View, lease_owner: Opti
     for (index, op) in batch.ops.iter().enumerate() {
         let key = key_of(op)?;
         let value_node = layout.value(key.as_bytes())?;
-        let acts = write_key(batch, op, key, &value_node, lease_owner, &mut dependencies);
+        let acts = write_key(batch, op, key, &value_node, session, &mut dependencies);
         if !acts.is_empty() {
             written.push(key);
         }
@@ -328,7 +323,7 @@ fn write_key(
     op: &Op,
     key: &Key,
     value_node: &str,
-    lease_owner: Option<&LeaseOwner>,
+    session: i64,
     dependencies: &mut Dependencies<'_>,
 ) -> Vec<Act> {
     let view = dependencies.view;
@@ -345,7 +340,7 @@ fn write_key(
         (Op::Put { value, lease, previous, .. }, Some(stat)) => {
             let version = required_version(stat, *previous);
             dependencies.rely_on(key, value_node, version.is_some());
-            let owner = lease.as_ref().and(lease_owner).map_or(0, |lease_owner| lease_owner.session);
+            let owner = if lease.is_some() { session } else { 0 };
             // Like zkCli's `set`, this keeps the node ephemeral if another program's session owns it.
             if stat.ephemeral_owner == owner || (lease.is_none() && view.theirs.contains(value_node)) {
                 return vec![Act::Set { value: value.clone(), version }];
@@ -438,6 +433,8 @@ fn in_tree_order(one: &Step, other: &Step) -> Ordering {
 
 #[cfg(test)]
 mod tests {
+    use kvdb_core::LeaseId;
+
     use super::*;
 
     fn stat(mzxid: i64, version: i32, owner: i64) -> Stat {
@@ -463,8 +460,7 @@ mod tests {
 
     /// The steps as text: generations as `g`, any version as `*`.
     fn shown(guards: Vec<Guard>, ops: Vec<Op>, seen: &[(&str, Option<Stat>)], session: Option<i64>) -> String {
-        let lease_owner = session.map(|session| LeaseOwner { lease: LeaseId::Number(1), session });
-        shown_plan(plan(Layout::Native, &Batch { guards, ops }, &view(seen), lease_owner.as_ref()).unwrap())
+        shown_plan(plan(Layout::Native, &Batch { guards, ops }, &view(seen), session.unwrap_or(1)).unwrap())
     }
 
     fn shown_plan(plan: Plan) -> String {
@@ -501,11 +497,11 @@ mod tests {
         assert_eq!(shown(vec![], plain(), &there, None), "check g 7, set /a= *");
         assert_eq!(shown(vec![], vec![put("a", None, true)], &there, None), "check g 7, set /a= 3");
         assert_eq!(shown(vec![], plain(), &held, None), "set g 7, delete /a= *, create /a=");
-        let lease_owner = || vec![put("a", Some(1), false)];
-        assert_eq!(shown(vec![], lease_owner(), &none, Some(5)), "set g *, hold /a=");
-        assert_eq!(shown(vec![], lease_owner(), &there, Some(5)), "set g 7, delete /a= *, hold /a=");
-        assert_eq!(shown(vec![], lease_owner(), &held, Some(5)), "check g 7, set /a= *");
-        assert_eq!(shown(vec![], lease_owner(), &held, Some(6)), "set g 7, delete /a= *, hold /a=");
+        let leased = || vec![put("a", Some(1), false)];
+        assert_eq!(shown(vec![], leased(), &none, Some(5)), "set g *, hold /a=");
+        assert_eq!(shown(vec![], leased(), &there, Some(5)), "set g 7, delete /a= *, hold /a=");
+        assert_eq!(shown(vec![], leased(), &held, Some(5)), "check g 7, set /a= *");
+        assert_eq!(shown(vec![], leased(), &held, Some(6)), "set g 7, delete /a= *, hold /a=");
     }
 
     #[test]
@@ -555,7 +551,7 @@ mod tests {
         view.directories.insert("/".to_owned(), Some(stat(1, 0, 0)));
         let batch =
             Batch { guards: vec![Guard::Unchanged("a".into(), Revision::new(9))], ops: vec![delete("a", false)] };
-        let steps = |view: &View| shown_plan(plan(Layout::Native, &batch, view, None).unwrap());
+        let steps = |view: &View| shown_plan(plan(Layout::Native, &batch, view, 1).unwrap());
         assert_eq!(steps(&view), "set g *, number /_kvdb-, delete /_kvdb-0000000000 *, delete /a= 3");
         view.no_probes = true;
         assert_eq!(steps(&view), "set g 7, delete /a= 3");
@@ -568,14 +564,12 @@ mod tests {
         view.directories.insert("/".to_owned(), Some(Stat { cversion: 1, num_children: 3, ..stat(1, 0, 0) }));
         for key in keys(&Batch { guards: guards.clone(), ops: ops.clone() }).unwrap() {
             let path = Layout::Plain.value(key.as_bytes()).unwrap();
-            let mut directory = path::parent(&path);
-            while directory != "/" {
+            for directory in path::ancestors(&path).filter(|directory| *directory != "/") {
                 view.directories.insert(directory.to_owned(), of(directory));
-                directory = path::parent(directory);
             }
             view.keys.insert(path.clone(), of(&path).map(|stat| (Bytes::new(), stat)));
         }
-        shown_plan(plan(Layout::Plain, &Batch { guards, ops }, &view, None).unwrap())
+        shown_plan(plan(Layout::Plain, &Batch { guards, ops }, &view, 1).unwrap())
     }
 
     #[test]

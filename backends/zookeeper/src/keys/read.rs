@@ -4,10 +4,10 @@ use bytes::Bytes;
 use kvdb_core::{Consistency, Entry, Fetched, Key, LeaseId, Read, Result, Revision};
 use kvdb_net::Call;
 
-use crate::connection::budget::Client;
-use crate::connection::wire::Write;
+use crate::connection::Client;
+use crate::connection::wire::{Found, NodeRead, Write};
 use crate::error::{Cause, explain};
-use crate::keys::multi_read::{Found, NodeRead, last_change, read_at_once};
+use crate::keys::multi_read::{last_change, read_at_once};
 use crate::state::Ensemble;
 use crate::znode::{Stat, path};
 
@@ -53,7 +53,7 @@ impl Ensemble {
         let value_nodes =
             keys.iter().map(|key| self.layout().value(key.as_bytes())).collect::<Result<Vec<String>>>()?;
         let client = self.sessions.client().await?;
-        let reads: Vec<NodeRead> = value_nodes.iter().cloned().map(NodeRead::Data).collect();
+        let reads = NodeRead::values(&value_nodes);
         let shown = self.sessions.seen();
         let Some(found) = self.sessions.fresh(&client, read_at_once(&client, &reads)).await? else { return Ok(None) };
         let nodes = found.into_iter().map(Found::data).collect::<Vec<_>>();
@@ -72,15 +72,7 @@ impl Ensemble {
         let owner = stat.ephemeral_owner;
         // For another handle's lease, only the session id is known.
         let lease = (owner != 0).then(|| LeaseId::Number(self.leases.name(value_node, &value, stat).unwrap_or(owner)));
-        Entry {
-            key,
-            value,
-            created: Revision::new(stat.czxid.cast_unsigned()),
-            modified: Revision::new(stat.mzxid.cast_unsigned()),
-            version: Some(u64::from(stat.version.cast_unsigned()) + 1),
-            lease,
-            ttl: None,
-        }
+        stat.entry(key, value, lease)
     }
 
     /// Writes to the barrier node, so that a subsequent read is at least as new as this write, even after a leader change.

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use kvdb_core::{Key, KeyRange, Result, Scan};
-use kvdb_net::common_prefix;
 
-use crate::connection::budget::Client;
-use crate::keys::multi_read::{Found, NodeRead, read_in_parts, read_nodes};
+use crate::connection::Client;
+use crate::connection::wire::{Found, NodeRead};
+use crate::keys::multi_read::{read_in_parts, read_node, read_nodes};
 use crate::znode::layout::Layout;
 use crate::znode::{Stat, path};
 
@@ -46,6 +46,8 @@ pub(crate) struct Reading {
     pub(crate) newest: i64,
     /// The read is incomplete: it found a new directory, or a new value node whose value is wanted.
     pub(crate) unknown: bool,
+    /// The nodes fitted in one request, which makes the read atomic.
+    pub(crate) at_once: bool,
 }
 
 impl Reading {
@@ -117,14 +119,6 @@ impl Known {
     }
 }
 
-/// Returns the directory under which all keys of a range lie.
-///
-/// # Errors
-/// `InvalidArgument` where the layout has no such directory.
-pub(crate) fn root(layout: Layout, range: &KeyRange) -> Result<String> {
-    layout.directory(common_prefix(range))
-}
-
 /// Finds all directories of a range, level by level.
 pub(crate) async fn explore(client: &Client, range: &KeyRange, known: &mut Known) -> Result<()> {
     let mut frontier: Vec<String> = known.directories.iter().cloned().collect();
@@ -142,13 +136,8 @@ pub(crate) async fn explore(client: &Client, range: &KeyRange, known: &mut Known
     Ok(())
 }
 
-/// Rereads all known nodes. Also returns whether they fit in one request, which makes the read atomic.
-pub(crate) async fn read(
-    client: &Client,
-    range: &KeyRange,
-    known: &mut Known,
-    values: bool,
-) -> Result<(Reading, bool)> {
+/// Rereads all known nodes, atomically if they fit in one request.
+pub(crate) async fn read(client: &Client, range: &KeyRange, known: &mut Known, values: bool) -> Result<Reading> {
     let directories: Vec<String> = known.directories.iter().cloned().collect();
     let value_nodes: Vec<(String, Key)> = match values {
         true => known.value_nodes.iter().map(|(value_node, key)| (value_node.clone(), key.clone())).collect(),
@@ -162,7 +151,7 @@ pub(crate) async fn read(
     reads.extend(value_nodes.iter().map(|(value_node, _)| NodeRead::Data(value_node.clone())));
     let results = read_nodes(client, &reads).await?;
     let mut found = results.found.into_iter();
-    let mut reading = Reading::default();
+    let mut reading = Reading { at_once: results.at_once, ..Reading::default() };
     for directory in &directories {
         let (data, children) = (found.next(), found.next());
         let (Some(Found::Data(value, stat)), Some(Found::Children(children))) = (data, children) else {
@@ -178,13 +167,12 @@ pub(crate) async fn read(
     }
     reading.add_values(value_nodes, found);
     known.value_nodes.retain(|value_node, _| reading.value_nodes.contains(value_node));
-    Ok((reading, results.at_once))
+    Ok(reading)
 }
 
 /// Reads the known nodes with their values, but not atomically, and without looking for new ones.
 pub(crate) async fn read_known(client: &Client, range: &KeyRange, known: Known) -> Result<Reading> {
-    let paths = known.directories.iter().chain(known.value_nodes.keys());
-    let reads: Vec<NodeRead> = paths.cloned().map(NodeRead::Data).collect();
+    let reads = NodeRead::values(known.directories.iter().chain(known.value_nodes.keys()));
     let mut found = read_in_parts(client, &reads).await?.into_iter();
     let mut reading = Reading::default();
     for directory in &known.directories {
@@ -199,11 +187,8 @@ pub(crate) async fn read_known(client: &Client, range: &KeyRange, known: Known) 
 /// Returns the newest zxid at which a missing node could have been created or deleted: the `pzxid` of its nearest existing
 /// ancestor.
 pub(crate) async fn last_change_above(client: &Client, path: &str) -> Result<i64> {
-    let mut directory = path;
-    while directory != "/" {
-        directory = path::parent(directory);
-        let found = read_nodes(client, &[NodeRead::Data(directory.to_owned())]).await?.found.into_iter().next();
-        if let Some((_, stat)) = found.and_then(Found::data) {
+    for directory in path::ancestors(path) {
+        if let Some((_, stat)) = read_node(client, directory).await? {
             return Ok(stat.pzxid);
         }
     }

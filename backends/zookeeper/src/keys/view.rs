@@ -6,9 +6,10 @@ use futures_util::future::try_join;
 use kvdb_core::{Batch, Result};
 use kvdb_net::Call;
 
-use crate::connection::budget::Client;
+use crate::connection::Client;
+use crate::connection::wire::{Found, NodeRead};
 use crate::error::{Cause, contention, explain};
-use crate::keys::multi_read::{Found, NodeRead, is_current, read_nodes};
+use crate::keys::multi_read::{is_current, read_nodes};
 use crate::keys::plan::{self, Unusable, View};
 use crate::state::Ensemble;
 use crate::znode::path;
@@ -45,7 +46,7 @@ impl Ensemble {
             let generation = path::generation(key.as_bytes());
             let has_generation = !layout.is_plain(value_node) && !unusable.denied.contains(&generation);
             if !has_generation || unusable.distrusted.contains(&generation) {
-                directories.extend(path::upwards(path::parent(value_node)));
+                directories.extend(path::ancestors(value_node));
             } else if !batch.ops.is_empty() {
                 parents.insert(path::parent(value_node));
             }
@@ -76,14 +77,14 @@ impl Ensemble {
         let mut found = results.found.into_iter();
         let mut view = View { unusable: unusable.clone(), ..View::default() };
         for (generation, node) in generations.into_iter().zip(found.by_ref()) {
-            if matches!(node, Found::Denied) {
+            if matches!(node, Found::Failed(Cause::NoAuth)) {
                 view.unusable.denied.insert(generation);
             } else {
                 view.generations.insert(generation, node.data().map(|(_, stat)| stat));
             }
         }
         for (parent, node) in parents.into_iter().zip(found.by_ref()) {
-            if !matches!(node, Found::Denied) {
+            if !matches!(node, Found::Failed(Cause::NoAuth)) {
                 view.parents.insert(parent.to_owned(), node.data().map(|(_, stat)| stat));
             }
         }

@@ -5,12 +5,12 @@ use std::sync::{Arc, Weak};
 use kvdb_core::{Batch, ErrorKind, Guard, Op, Outcome, Result, Retry, Revision};
 use kvdb_net::backoff;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, timeout_at};
 
-use crate::connection::wire::State;
-use crate::keys::multi_read::{Found, NodeRead, read_nodes};
+use crate::connection::wire::{NodeRead, State};
+use crate::keys::multi_read::{read_node, read_nodes};
 use crate::state::Ensemble;
-use crate::state::leases::session::Session;
+use crate::state::leases::session::TtlSession;
 use crate::state::leases::{Lease, ephemerals};
 
 const KEYS_AT_ONCE: usize = 64;
@@ -20,8 +20,9 @@ impl Ensemble {
     /// the servers delete the rest.
     pub(super) async fn delete_keys(&self, lease: &Lease) {
         let _alone = lease.writing.write().await;
-        let (mut backoff, mut at_once) = (backoff(), KEYS_AT_ONCE);
-        while !lease.session.client.has_ended() {
+        let mut backoff = backoff();
+        let mut at_once = KEYS_AT_ONCE;
+        while !lease.client().has_ended() {
             let keys: Vec<String> = lease.keys.lock().keys().take(at_once).cloned().collect();
             if keys.is_empty() {
                 return;
@@ -50,8 +51,8 @@ impl Ensemble {
 
     /// Deletes the value nodes that an ended lease owns. Returns false if they changed concurrently.
     async fn delete_owned(&self, lease: &Lease, value_nodes: &[String]) -> Result<bool> {
-        let (session, client) = (&lease.session, &lease.session.client);
-        let reads: Vec<NodeRead> = value_nodes.iter().cloned().map(NodeRead::Data).collect();
+        let client = lease.client();
+        let reads = NodeRead::values(value_nodes);
         let found = self.sessions.fresh(client, read_nodes(client, &reads)).await?.found;
         // A znode records only its session. Wait for in-flight writes by the session's other leases, so that we know which
         // lease wrote each znode.
@@ -60,7 +61,7 @@ impl Ensemble {
         }
         let mut batch = Batch::default();
         for (value_node, node) in value_nodes.iter().zip(found) {
-            if let Some((value, stat)) = node.data().filter(|(_, stat)| stat.ephemeral_owner == session.id)
+            if let Some((value, stat)) = node.data().filter(|(_, stat)| stat.ephemeral_owner == client.id())
                 && self.leases.is_abandoned(value_node, &value, &stat)
                 && let Some(key) = self.layout().key(value_node)
             {
@@ -69,25 +70,23 @@ impl Ensemble {
                 batch.ops.push(Op::Delete { key, previous: false });
             }
         }
-        Ok(batch.ops.is_empty() || self.write(client, &batch, None, None).await?.outcome != Outcome::Conflict)
+        Ok(batch.ops.is_empty() || self.write(client, &batch, None).await?.outcome != Outcome::Conflict)
     }
 
     /// Deletes stray keys: keys that the session owns but that belong to none of its leases.
-    async fn delete_strays(&self, session: &Session) -> Result<()> {
+    async fn delete_strays(&self, session: &TtlSession) -> Result<()> {
         let client = &session.client;
         for value_node in ephemerals::list(&self.sessions, client).await? {
-            let reads = [NodeRead::Data(value_node.clone())];
             // Check `is_in_use` again after the read. Any later write changes the revision and fails the guard.
             if !self.leases.is_in_use(&value_node)
                 && let Some(key) = self.layout().key(&value_node)
-                && let Some(Found::Data(_, stat)) =
-                    self.sessions.fresh(client, read_nodes(client, &reads)).await?.found.pop()
-                && stat.ephemeral_owner == session.id
+                && let Some((_, stat)) = self.sessions.fresh(client, read_node(client, &value_node)).await?
+                && stat.ephemeral_owner == client.id()
                 && !self.leases.is_in_use(&value_node)
             {
                 let guards = vec![Guard::Unchanged(key.clone(), Revision::new(stat.mzxid.cast_unsigned()))];
                 let batch = Batch { guards, ops: vec![Op::Delete { key, previous: false }] };
-                self.write(client, &batch, None, None).await?;
+                self.write(client, &batch, None).await?;
             }
         }
         Ok(())
@@ -99,7 +98,7 @@ impl Ensemble {
 /// A restore brings back keys that this handle has deleted and forgotten, and they live as long as the session does
 /// (contract 8.17). A restore always breaks the connection, so this checks only after a reconnection and costs a healthy
 /// session nothing.
-pub(super) async fn sweep(ensemble: Weak<Ensemble>, session: Weak<Session>, mut states: watch::Receiver<State>) {
+pub(super) async fn sweep(ensemble: Weak<Ensemble>, session: Weak<TtlSession>, mut states: watch::Receiver<State>) {
     while states.changed().await.is_ok() {
         let mut backoff = backoff();
         while *states.borrow_and_update() == State::Connected {
@@ -118,8 +117,9 @@ pub(crate) async fn reap(ensemble: Weak<Ensemble>) {
         let Some(alive) = ensemble.upgrade() else { return };
         let deleting = Arc::new(Arc::clone(&alive.leases.deleting).read_owned().await);
         let now = Instant::now();
-        let (mut due, mut next) = (Vec::new(), None);
-        for lease in alive.leases.state.lock().leases.values() {
+        let mut due = Vec::new();
+        let mut next = None;
+        for lease in alive.leases.table.lock().leases.values() {
             let deadline = *lease.deadline.lock();
             if deadline <= now {
                 due.push(lease.number);
@@ -128,7 +128,8 @@ pub(crate) async fn reap(ensemble: Weak<Ensemble>) {
             }
         }
         for lease in due.into_iter().filter_map(|number| alive.leases.take(number)) {
-            let (ensemble, deleting) = (Arc::clone(&alive), Arc::clone(&deleting));
+            let ensemble = Arc::clone(&alive);
+            let deleting = Arc::clone(&deleting);
             tokio::spawn(async move {
                 ensemble.delete_keys(&lease).await;
                 drop(deleting);
@@ -139,10 +140,7 @@ pub(crate) async fn reap(ensemble: Weak<Ensemble>) {
         drop(alive);
         let changed = leases.changed.notified();
         match next {
-            Some(next) => tokio::select! {
-                () = changed => {}
-                () = sleep_until(next) => {}
-            },
+            Some(next) => drop(timeout_at(next, changed).await),
             None => changed.await,
         }
     }

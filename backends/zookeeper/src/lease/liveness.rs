@@ -6,8 +6,7 @@ use kvdb_core::Result;
 use kvdb_net::Call;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::connection::budget::Client;
-use crate::connection::wire;
+use crate::connection::{Client, wire};
 use crate::error::{Cause, explain, lease_gone, silent};
 use crate::state::Ensemble;
 

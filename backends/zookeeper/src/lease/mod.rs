@@ -9,18 +9,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use kvdb_core::{Error, ErrorKind, LeaseId, Result, Retry};
+use kvdb_core::{Error, ErrorKind, LeaseId, Result};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 pub(crate) use self::cleanup::reap;
 use self::cleanup::sweep;
 use crate::connection::wire::Purpose;
-use crate::error::lease_gone;
+use crate::error::{interrupted, lease_gone};
 use crate::state::Ensemble;
 use crate::state::leases::Lease;
 use crate::state::leases::ephemerals::Ephemerals;
-use crate::state::leases::session::Session;
+use crate::state::leases::session::TtlSession;
 
 impl Ensemble {
     /// Grants a lease, reusing this TTL's session if possible. The TTL is measured from a time when the session was known
@@ -55,8 +55,7 @@ impl Ensemble {
                 // The servers' bounds have changed.
                 return Err(clamped(self.probe_bounds().await?));
             }
-            let id = client.id();
-            let session = Arc::new(Session { client, id, ephemerals: Ephemerals::default(), _permit: permit });
+            let session = Arc::new(TtlSession { client, ephemerals: Ephemerals::default(), _permit: permit });
             tokio::spawn(sweep(Arc::downgrade(self), Arc::downgrade(&session), session.client.states()));
             *place = Arc::downgrade(&session);
             break (session, sent);
@@ -69,10 +68,10 @@ impl Ensemble {
             session,
             deadline: Mutex::new(alive + ttl),
             ended: AtomicBool::new(false),
-            writing: Arc::default(),
+            writing: tokio::sync::RwLock::default(),
             keys: Mutex::default(),
         };
-        self.leases.state.lock().leases.insert(number, Arc::new(lease));
+        self.leases.table.lock().leases.insert(number, Arc::new(lease));
         self.leases.changed.notify_one();
         Ok((LeaseId::Number(number), ttl))
     }
@@ -81,7 +80,7 @@ impl Ensemble {
         let lease = self.leases.find(lease)?;
         let sent = Instant::now();
         let until = *lease.deadline.lock();
-        let alive = self.prove_alive(&lease.session.client, until).await;
+        let alive = self.prove_alive(lease.client(), until).await;
         if alive.as_ref().is_err_and(|error| *error.kind() == ErrorKind::LeaseNotFound) {
             // The reaper ends the lease.
             *lease.deadline.lock() = sent;
@@ -112,11 +111,7 @@ impl Ensemble {
             ensemble.delete_keys(&lease).await;
             drop(deleting);
         });
-        task.await.map_err(|source| {
-            Error::new(ErrorKind::Internal, "the task that deletes a lease's keys ended early")
-                .with_retry(Retry::Ambiguous)
-                .with_source(source)
-        })?;
+        task.await.map_err(|source| interrupted("the task that deletes a lease's keys ended early", source))?;
         found.map(drop)
     }
 }

@@ -13,7 +13,7 @@ use kvdb_net::Endpoint;
 use parking_lot::Mutex;
 
 use crate::config::ZooKeeperConfig;
-use crate::connection::client::{Sessions, Settings};
+use crate::connection::{Sessions, Settings};
 use crate::state::acls::Acls;
 use crate::state::leases::Leases;
 use crate::znode::layout::Layout;
@@ -21,7 +21,7 @@ use crate::znode::layout::Layout;
 /// State shared by calls, watches and the lease reaper. `bounds` and `domains` are never locked across an await.
 #[derive(Debug)]
 pub(crate) struct Ensemble {
-    pub(crate) sessions: Sessions,
+    pub(crate) sessions: Arc<Sessions>,
     pub(crate) gate: Gate,
     pub(crate) leases: Arc<Leases>,
     pub(crate) acls: Acls,
@@ -34,7 +34,7 @@ pub(crate) struct Ensemble {
 impl Ensemble {
     pub(crate) fn new(settings: Settings) -> Self {
         Self {
-            sessions: Sessions::new(settings),
+            sessions: Arc::new(Sessions::new(settings)),
             gate: Gate::default(),
             leases: Arc::default(),
             acls: Acls::default(),

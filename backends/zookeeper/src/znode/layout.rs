@@ -1,6 +1,7 @@
 //! Maps keys to the znodes that hold their values.
 
 use kvdb_core::{Error, Key, KeyRange, Result};
+use kvdb_net::common_prefix;
 use serde::Deserialize;
 
 use crate::znode::{Stat, path};
@@ -53,6 +54,14 @@ impl Layout {
             Some(directory) if self == Self::Plain && !is_reserved(directory) => plain_path(directory),
             _ => Ok(path::directory(prefix)),
         }
+    }
+
+    /// Returns the directory under which all keys of a range lie.
+    ///
+    /// # Errors
+    /// Same as [`value`](Self::value).
+    pub(crate) fn root(self, range: &KeyRange) -> Result<String> {
+        self.directory(common_prefix(range))
     }
 
     /// The key whose value is at this path. `None` if no key can have its value there.

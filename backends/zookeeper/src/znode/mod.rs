@@ -4,6 +4,9 @@ pub(crate) mod acl;
 pub(crate) mod layout;
 pub(crate) mod path;
 
+use bytes::Bytes;
+use kvdb_core::{Entry, Key, LeaseId, Revision};
+
 /// A znode's metadata.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Stat {
@@ -19,6 +22,16 @@ pub(crate) struct Stat {
     pub(crate) ephemeral_owner: i64,
     pub(crate) data_length: i32,
     pub(crate) num_children: i32,
+}
+
+impl Stat {
+    /// Returns the entry of the key whose value node has this metadata.
+    pub(crate) fn entry(&self, key: Key, value: Bytes, lease: Option<LeaseId>) -> Entry {
+        let created = Revision::new(self.czxid.cast_unsigned());
+        let modified = Revision::new(self.mzxid.cast_unsigned());
+        let version = Some(u64::from(self.version.cast_unsigned()) + 1);
+        Entry { key, value, created, modified, version, lease, ttl: None }
+    }
 }
 
 /// One entry of an access control list.

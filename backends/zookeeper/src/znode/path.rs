@@ -81,6 +81,11 @@ pub(crate) fn upwards(path: &str) -> impl Iterator<Item = &str> {
     std::iter::successors(Some(path), |path| (*path != "/").then(|| parent(path)))
 }
 
+/// Returns the ancestors of a path, from its parent up to the root.
+pub(crate) fn ancestors(path: &str) -> impl Iterator<Item = &str> {
+    upwards(path).skip(1)
+}
+
 /// Returns whether a znode belongs to ZooKeeper itself. Such znodes cannot be written or deleted, so only a list or a watch
 /// of `zookeeper` shows them.
 pub(crate) fn is_system(path: &str) -> bool {

@@ -15,6 +15,6 @@ mod session;
 mod watches;
 
 pub(crate) use dial::{Dialer, Target};
-pub(crate) use requests::{ANY_VERSION, Found, Multi, Read, Write};
+pub(crate) use requests::{ANY_VERSION, Found, Multi, NodeRead, Write};
 pub(crate) use session::{Purpose, Session, State};
 pub(crate) use watches::{Event, EventKind, Watcher};

@@ -89,18 +89,42 @@ pub(crate) enum Multi {
 }
 
 /// A step of a multi-read.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Read<'a> {
-    Data(&'a str),
-    Children(&'a str),
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum NodeRead {
+    Data(String),
+    Children(String),
+    /// The `Stat` of a generation node or a key's parent. Its data is usually empty, and it can belong to another user.
+    Stat(String),
 }
 
-/// The result of a [`Read`].
+impl NodeRead {
+    /// Returns a read of each znode's data.
+    pub(crate) fn values<'a>(paths: impl IntoIterator<Item = &'a String>) -> Vec<Self> {
+        paths.into_iter().cloned().map(Self::Data).collect()
+    }
+
+    pub(crate) fn path(&self) -> &str {
+        match self {
+            Self::Data(path) | Self::Children(path) | Self::Stat(path) => path,
+        }
+    }
+}
+
+/// The result of a [`NodeRead`].
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Found {
     Data(Bytes, Stat),
     Children(Vec<String>),
     Failed(Cause),
+}
+
+impl Found {
+    pub(crate) fn data(self) -> Option<(Bytes, Stat)> {
+        match self {
+            Self::Data(data, stat) => Some((data, stat)),
+            _ => None,
+        }
+    }
 }
 
 impl Session {
@@ -174,13 +198,11 @@ impl Session {
     }
 
     /// Reads several znodes atomically.
-    pub(crate) fn multi_read<'a>(&self, reads: impl IntoIterator<Item = Read<'a>>) -> Reply<Vec<Found>> {
+    pub(crate) fn multi_read(&self, reads: &[&NodeRead]) -> Reply<Vec<Found>> {
         let encode = |out: &mut Writer<'_>| {
             for read in reads {
-                match read {
-                    Read::Data(path) => unwatched(step_header(out, op::GET_DATA), path),
-                    Read::Children(path) => unwatched(step_header(out, op::GET_CHILDREN), path),
-                }
+                let op = if matches!(read, NodeRead::Children(_)) { op::GET_CHILDREN } else { op::GET_DATA };
+                unwatched(step_header(out, op), read.path());
             }
             end_of_steps(out);
         };

@@ -7,7 +7,6 @@
 //! | `Ended` | fail with `NotSent` | none |
 
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -332,7 +331,7 @@ impl Shared {
     }
 
     /// Sends the queued frames. Requests that are queued during a write share the next one.
-    async fn send(&self, stream: &mut WriteHalf<Connection>) -> std::io::Result<Infallible> {
+    async fn send(&self, stream: &mut WriteHalf<Connection>) -> std::io::Result<!> {
         const KEPT_BYTES: usize = 64 << 10;
         let mut output = Vec::new();
         loop {
@@ -355,7 +354,7 @@ impl Shared {
         stream: &mut ReadHalf<Connection>,
         mut incoming: Incoming,
         zxid: &mut i64,
-    ) -> Result<Infallible, Cause> {
+    ) -> Result<!, Cause> {
         loop {
             incoming.fill(stream).await.map_err(|_| Cause::ConnectionLoss)?;
             let now = Instant::now();

@@ -57,16 +57,9 @@ pub(super) struct Watches(HashMap<String, Vec<mpsc::UnboundedSender<Event>>>);
 
 impl Watches {
     pub(super) fn deliver(&self, event: &Event) {
-        let mut path = event.path.as_str();
-        loop {
-            for watcher in self.0.get(path).into_iter().flatten() {
-                // A watcher that is gone is about to remove itself.
-                let _ = watcher.send(event.clone());
-            }
-            if path == "/" {
-                return;
-            }
-            path = path::parent(path);
+        for watcher in path::upwards(&event.path).filter_map(|path| self.0.get(path)).flatten() {
+            // A watcher that is gone is about to remove itself.
+            let _ = watcher.send(event.clone());
         }
     }
 }

@@ -8,15 +8,12 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 use kvdb_core::{Entry, Error, ErrorKind, Key, KeyRange, Result, Retry};
-use kvdb_net::Call;
 use tokio::time::sleep_until;
 
-use crate::connection::budget::Client;
-use crate::connection::client::reply;
-use crate::connection::login::Login;
-use crate::connection::wire::{Event, EventKind, Watcher};
+use crate::connection::wire::{Event, EventKind, NodeRead, Watcher};
+use crate::connection::{Client, read_reply};
 use crate::error::{contention, unwatched};
-use crate::keys::multi_read::{Found, NodeRead, read_nodes};
+use crate::keys::multi_read::{read_node, read_nodes};
 use crate::keys::snapshot::pending::{Node, Pending};
 use crate::keys::snapshot::silence::Silence;
 use crate::keys::tree::{self, Known};
@@ -78,7 +75,7 @@ impl Tracker {
     pub(crate) fn new(ensemble: &Arc<Ensemble>, range: &KeyRange) -> Result<Self> {
         let root = match range.as_single() {
             Some(key) => ensemble.layout().value(key.as_bytes())?,
-            None => tree::root(ensemble.layout(), range)?,
+            None => ensemble.layout().root(range)?,
         };
         Ok(Self {
             ensemble: Arc::clone(ensemble),
@@ -136,7 +133,7 @@ impl Tracker {
             }
         };
         self.drain()?;
-        let identities = self.ensemble.sessions.settings.login().map_or(0, Login::identities);
+        let identities = self.ensemble.sessions.settings.identities();
         // An event arrives before the reply that shows its change.
         self.registration.take_if(|registration| registration.silence.may_have_missed(&surprises, identities));
         Ok(())
@@ -201,64 +198,50 @@ impl Tracker {
         self.pending = Pending::default();
         let client = self.ensemble.sessions.client().await?;
         // Both requests are sent before either is awaited. Later reads return no state older than this call.
-        let silence = Silence::new(&client, self.ensemble.sessions.settings.login().map_or(0, Login::identities));
+        let silence = Silence::new(&client, self.ensemble.sessions.settings.identities());
         let (watcher, watching) = client.watch(&self.root);
         let caught_up = self.ensemble.sessions.catch_up(&client);
         watching.await.map_err(unwatched)?;
-        reply(Call::Read, caught_up).await?;
+        read_reply(caught_up).await?;
         self.registration = Some(Registration { client: Arc::clone(&client), watcher, silence });
         if self.ensemble.sessions.events_are_undated() {
             return self.read_still().await;
         }
-        let (nodes, changed, _) = self.read_range(&client, LargeRange::InParts).await?;
+        let (mut snapshot, _) = self.read_range(&client, LargeRange::InParts).await?;
+        let changed = snapshot.last;
         self.drain()?;
-        let mut snapshot = Snapshot { nodes, last: changed.max(self.pending.last) };
+        snapshot.last = changed.max(self.pending.last);
         // Nodes that changed during the read are read again.
-        let changes = std::mem::take(&mut self.pending.value_nodes);
-        let missing: HashSet<String> = changes.into_keys().collect();
-        missing.iter().for_each(|value_node| drop(snapshot.nodes.remove(value_node)));
-        let snapshot = self.settle(snapshot, missing).await?;
-        self.ensemble.sessions.note(snapshot.last);
+        let snapshot = self.settle(snapshot).await?;
         let changed = changed.max(snapshot.last);
         Ok((snapshot, changed))
     }
 
-    /// Reads the whole range. Also returns the last zxid that can have changed it, and whether all of it was read in
+    /// Reads the whole range. The snapshot has the last zxid that can have changed it. Also returns whether all of it was read in
     /// one step.
-    async fn read_range(&mut self, client: &Client, large: LargeRange) -> Result<(HashMap<String, Node>, i64, bool)> {
-        let (nodes, mut changed, there, at_once) = match self.range.as_single() {
-            Some(key) => {
-                let found = read_nodes(client, &[NodeRead::Data(self.root.clone())]).await?.found.into_iter().next();
-                match found.and_then(Found::data) {
-                    Some((value, stat)) => {
-                        let node = Some((key.clone(), value, stat));
-                        (HashMap::from([(self.root.clone(), node)]), stat.mzxid, true, true)
-                    }
-                    None => (HashMap::new(), 0, false, true),
-                }
-            }
-            None => {
-                let mut known = Known::below(self.ensemble.layout(), &self.root);
-                tree::explore(client, &self.range, &mut known).await?;
-                let (reading, at_once) = match large {
-                    LargeRange::InParts if known.is_large() => {
-                        (tree::read_known(client, &self.range, known).await?, false)
-                    }
-                    _ => tree::read(client, &self.range, &mut known, true).await?,
-                };
-                let at_once = at_once && !reading.unknown;
-                let is_there = !reading.directories.is_empty();
-                if let Some(registration) = &mut self.registration {
-                    registration.silence.expect(reading.directories);
-                }
-                let nodes = reading.nodes.into_iter().map(|(value_node, node)| (value_node, Some(node))).collect();
-                (nodes, reading.newest, is_there, at_once)
-            }
-        };
-        if !there {
-            changed = changed.max(tree::last_change_above(client, &self.root).await?);
+    async fn read_range(&mut self, client: &Client, large: LargeRange) -> Result<(Snapshot, bool)> {
+        if let Some(key) = self.range.as_single() {
+            let node = read_node(client, &self.root).await?.map(|(value, stat)| (key.clone(), value, stat));
+            let snapshot = match &node {
+                Some((.., stat)) => Snapshot { last: stat.mzxid, nodes: HashMap::from([(self.root.clone(), node)]) },
+                None => Snapshot { last: tree::last_change_above(client, &self.root).await?, nodes: HashMap::new() },
+            };
+            return Ok((snapshot, true));
         }
-        Ok((nodes, changed, at_once))
+        let mut known = Known::below(self.ensemble.layout(), &self.root);
+        tree::explore(client, &self.range, &mut known).await?;
+        let mut reading = match large {
+            LargeRange::InParts if known.is_large() => tree::read_known(client, &self.range, known).await?,
+            _ => tree::read(client, &self.range, &mut known, true).await?,
+        };
+        if reading.directories.is_empty() {
+            reading.newest = reading.newest.max(tree::last_change_above(client, &self.root).await?);
+        }
+        if let Some(registration) = &mut self.registration {
+            registration.silence.expect(reading.directories);
+        }
+        let nodes = reading.nodes.into_iter().map(|(value_node, node)| (value_node, Some(node))).collect();
+        Ok((Snapshot { nodes, last: reading.newest }, reading.at_once && !reading.unknown))
     }
 
     /// Reads the whole range at one zxid from servers before 3.9, whose events have no zxid. The range must fit in one
@@ -271,11 +254,12 @@ impl Tracker {
             let Some(registration) = &self.registration else { return Err(broken()) };
             let client = Arc::clone(&registration.client);
             let large = if round == 0 { LargeRange::InParts } else { LargeRange::Atomically };
-            let (nodes, last, at_once) = self.read_range(&client, large).await?;
+            let (snapshot, at_once) = self.read_range(&client, large).await?;
             self.drain()?;
             if at_once || self.pending.value_nodes.is_empty() {
+                let last = snapshot.last;
                 self.ensemble.sessions.note(last);
-                return Ok((Snapshot { nodes, last }, last));
+                return Ok((snapshot, last));
             }
         }
         Err(contention())
@@ -284,21 +268,19 @@ impl Tracker {
     /// Reads what has changed since the last batch.
     pub(crate) async fn read_pending(&mut self) -> Result<Snapshot> {
         self.drain()?;
-        let missing = std::mem::take(&mut self.pending.value_nodes).into_keys().collect();
-        let snapshot = Snapshot { nodes: HashMap::new(), last: self.pending.last };
-        let snapshot = self.settle(snapshot, missing).await?;
-        self.ensemble.sessions.note(snapshot.last);
-        Ok(snapshot)
+        self.settle(Snapshot { nodes: HashMap::new(), last: self.pending.last }).await
     }
 
-    /// Completes a snapshot by reading the missing nodes until it includes every change up to its zxid.
+    /// Completes a snapshot by reading the pending nodes until it includes every change up to its zxid.
     ///
     /// Events and replies arrive in zxid order, so the events for everything that a read shows arrive before its reply. If
     /// a node's `mzxid` is not above the snapshot's zxid, the node is unchanged since then. If a node was written later,
     /// the snapshot advances to the last write that the read shows. The snapshot therefore completes even if keys are
     /// created or written continuously.
-    async fn settle(&mut self, mut snapshot: Snapshot, mut missing: HashSet<String>) -> Result<Snapshot> {
+    async fn settle(&mut self, mut snapshot: Snapshot) -> Result<Snapshot> {
+        let mut missing: HashSet<String> = std::mem::take(&mut self.pending.value_nodes).into_keys().collect();
         loop {
+            missing.iter().for_each(|value_node| drop(snapshot.nodes.remove(value_node)));
             let (replies, at_once) = self.read_nodes(missing).await?;
             self.drain()?;
             if self.ensemble.sessions.events_are_undated() {
@@ -310,9 +292,9 @@ impl Tracker {
             // If the read took several requests, the first reply can miss a write that the last reply shows.
             let shown = at_once && moved.as_ref().is_none_or(|moved| moved.shown);
             missing = self.pending.take_up_to(snapshot.last, shown, &replies);
-            missing.iter().for_each(|value_node| drop(snapshot.nodes.remove(value_node)));
             snapshot.nodes.extend(replies.into_iter().filter(|(value_node, _)| !missing.contains(value_node)));
             if moved.is_none() && missing.is_empty() {
+                self.ensemble.sessions.note(snapshot.last);
                 return Ok(snapshot);
             }
         }
@@ -324,11 +306,11 @@ impl Tracker {
         let Some(registration) = &self.registration else { return Err(broken()) };
         let client = Arc::clone(&registration.client);
         if value_nodes.is_empty() {
-            reply(Call::Read, client.exists(&self.root)).await?;
+            read_reply(client.exists(&self.root)).await?;
             return Ok((HashMap::new(), true));
         }
         let value_nodes = Vec::from_iter(value_nodes);
-        let reads: Vec<NodeRead> = value_nodes.iter().cloned().map(NodeRead::Data).collect();
+        let reads = NodeRead::values(&value_nodes);
         let results = read_nodes(&client, &reads).await?;
         let layout = self.ensemble.layout();
         let nodes = value_nodes.into_iter().zip(results.found).map(|(value_node, found)| {

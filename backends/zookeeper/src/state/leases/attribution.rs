@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kvdb_core::Revision;
 
-use super::{Hold, Lease, Leases};
+use super::{Lease, Leases};
 use crate::znode::Stat;
 
 /// How many replaced writes are remembered for reads that are still in flight.
@@ -18,7 +18,7 @@ const REPLACED_WRITES: usize = 1024;
 /// key is overwritten or deleted. A rejected write is forgotten. If the reply is lost, the write stays `unconfirmed` until
 /// its lease ends or its session writes the key again.
 #[derive(Default)]
-pub(crate) struct State {
+pub(crate) struct LeaseTable {
     pub(crate) leases: HashMap<i64, Arc<Lease>>,
     /// The writes of each value node that may have been applied.
     unconfirmed: HashMap<String, Vec<Unconfirmed>>,
@@ -37,9 +37,9 @@ struct Unconfirmed {
     value: Bytes,
     /// If the write is applied, its zxid is above this one.
     after: i64,
-    /// The value of [`State::writes`] when the write began. Identifies its commit.
+    /// The value of [`LeaseTable::writes`] when the write began. Identifies its commit.
     began: u64,
-    /// [`State::writes`] when it failed with an unknown outcome.
+    /// [`LeaseTable::writes`] when it failed with an unknown outcome.
     lost: Option<u64>,
 }
 
@@ -49,11 +49,11 @@ pub(crate) struct Attached {
     lease: i64,
     session: i64,
     revision: Revision,
-    /// [`State::writes`] after its reply.
+    /// [`LeaseTable::writes`] after its reply.
     returned: u64,
 }
 
-impl State {
+impl LeaseTable {
     fn lease_of(&self, value_node: &str) -> Option<i64> {
         self.attached.get(value_node).map(|write| write.lease)
     }
@@ -102,73 +102,73 @@ impl State {
 impl Leases {
     /// Returns the lease of an ephemeral value node as it was read, if the lease belongs to this handle.
     pub(crate) fn name(&self, value_node: &str, value: &[u8], stat: &Stat) -> Option<i64> {
-        self.state.lock().name(value_node, value, stat)
+        self.table.lock().name(value_node, value, stat)
     }
 
     /// Returns the logical time. A write that is sent now is applied after all writes that have returned by this time.
     pub(crate) fn writes(&self) -> u64 {
-        self.state.lock().writes
+        self.table.lock().writes
     }
 
     /// Notes the puts of a commit before it is sent. `after` is a zxid that the servers have already reached. Returns
     /// the logical time at which the commit began.
-    pub(crate) fn begin(&self, hold: &Hold, puts: HashMap<String, Bytes>, after: i64) -> u64 {
-        let mut state = self.state.lock();
-        state.writes += 1;
-        let began = state.writes;
+    pub(crate) fn begin(&self, lease: &Lease, puts: HashMap<String, Bytes>, after: i64) -> u64 {
+        let mut table = self.table.lock();
+        table.writes += 1;
+        let began = table.writes;
         for (value_node, value) in puts {
             let write =
-                Unconfirmed { lease: hold.lease.number, session: hold.session(), value, after, began, lost: None };
-            state.unconfirmed.entry(value_node).or_default().push(write);
+                Unconfirmed { lease: lease.number, session: lease.client().id(), value, after, began, lost: None };
+            table.unconfirmed.entry(value_node).or_default().push(write);
         }
         began
     }
 
     /// Undoes [`Leases::begin`] after a rejected commit.
     pub(crate) fn reject(&self, value_nodes: &[String], began: u64) {
-        let mut state = self.state.lock();
+        let mut table = self.table.lock();
         for value_node in value_nodes {
-            state.remove_unconfirmed(value_node, |write| write.began == began);
+            table.remove_unconfirmed(value_node, |write| write.began == began);
         }
     }
 
     /// Notes that the outcome of a commit is unknown.
     pub(crate) fn lose(&self, began: u64) {
-        let state = &mut *self.state.lock();
-        state.writes += 1;
-        for write in state.unconfirmed.values_mut().flatten().filter(|write| write.began == began) {
-            write.lost = Some(state.writes);
+        let table = &mut *self.table.lock();
+        table.writes += 1;
+        for write in table.unconfirmed.values_mut().flatten().filter(|write| write.began == began) {
+            write.lost = Some(table.writes);
         }
     }
 
     /// Notes a successful write under a lease. `began` is the result of [`Leases::begin`].
-    pub(crate) fn attach(&self, value_node: &str, hold: &Hold, revision: Revision, began: u64) {
-        let session = hold.session();
-        let mut state = self.state.lock();
+    pub(crate) fn attach(&self, value_node: &str, lease: &Lease, revision: Revision, began: u64) {
+        let session = lease.client().id();
+        let mut table = self.table.lock();
         // A session's requests are applied in order, so this write also supersedes the session's earlier lost writes.
-        state.remove_unconfirmed(value_node, |write| {
+        table.remove_unconfirmed(value_node, |write| {
             write.began == began || (write.session == session && write.lost.is_some_and(|lost| lost < began))
         });
-        state.writes += 1;
-        let write = Attached { lease: hold.lease.number, session, revision, returned: state.writes };
-        let replaced = match state.attached.get(value_node) {
+        table.writes += 1;
+        let write = Attached { lease: lease.number, session, revision, returned: table.writes };
+        let replaced = match table.attached.get(value_node) {
             Some(other) if other.returned > began && other.revision > revision => Some(write),
-            _ => state.attached.insert(value_node.to_owned(), write),
+            _ => table.attached.insert(value_node.to_owned(), write),
         };
         if let Some(write) = replaced {
-            state.release(value_node, write);
+            table.release(value_node, write);
         }
     }
 
     /// Records a deletion, or a write without a lease. A concurrent leased write may have been applied later, so its record
     /// is kept. When that lease ends, `delete_owned` reads the znode to check who owns it.
     pub(crate) fn detach(&self, value_nodes: impl Iterator<Item = String>, before: u64) {
-        let mut state = self.state.lock();
+        let mut table = self.table.lock();
         for value_node in value_nodes {
-            if state.attached.get(&value_node).is_some_and(|write| write.returned <= before)
-                && let Some(write) = state.attached.remove(&value_node)
+            if table.attached.get(&value_node).is_some_and(|write| write.returned <= before)
+                && let Some(write) = table.attached.remove(&value_node)
             {
-                state.release(&value_node, write);
+                table.release(&value_node, write);
             }
         }
     }
@@ -177,35 +177,36 @@ impl Leases {
     pub(crate) fn rivals(&self, lease: &Lease, value_nodes: &[String]) -> Vec<Arc<Lease>> {
         let is_rival = |other: &&Arc<Lease>| {
             let keys = other.keys.lock();
-            other.session.id == lease.session.id && value_nodes.iter().any(|value_node| keys.contains_key(value_node))
+            Arc::ptr_eq(&other.session, &lease.session)
+                && value_nodes.iter().any(|value_node| keys.contains_key(value_node))
         };
-        self.state.lock().leases.values().filter(is_rival).cloned().collect()
+        self.table.lock().leases.values().filter(is_rival).cloned().collect()
     }
 
     /// Returns whether a value node is attached to a lease, or may be: a write reserves its keys before it is sent.
     pub(crate) fn is_in_use(&self, value_node: &str) -> bool {
-        let state = self.state.lock();
-        state.lease_of(value_node).is_some()
-            || state.leases.values().any(|lease| lease.keys.lock().contains_key(value_node))
+        let table = self.table.lock();
+        table.lease_of(value_node).is_some()
+            || table.leases.values().any(|lease| lease.keys.lock().contains_key(value_node))
     }
 
     /// Returns whether a value node that was read for an ended lease belongs to no live lease.
     pub(crate) fn is_abandoned(&self, value_node: &str, value: &[u8], stat: &Stat) -> bool {
-        let state = self.state.lock();
-        let owner = state.name(value_node, value, stat).and_then(|number| state.leases.get(&number));
+        let table = self.table.lock();
+        let owner = table.name(value_node, value, stat).and_then(|number| table.leases.get(&number));
         owner.is_none_or(|owner| !owner.keys.lock().contains_key(value_node))
     }
 
     /// Forgets an ended lease's value nodes, without affecting other leases that have since taken them over.
     pub(crate) fn forget(&self, lease: &Lease, value_nodes: &[String]) {
-        let mut state = self.state.lock();
+        let mut table = self.table.lock();
         for value_node in value_nodes {
             lease.keys.lock().remove(value_node);
-            state.remove_unconfirmed(value_node, |write| write.lease == lease.number);
-            if state.lease_of(value_node) == Some(lease.number)
-                && let Some(write) = state.attached.remove(value_node)
+            table.remove_unconfirmed(value_node, |write| write.lease == lease.number);
+            if table.lease_of(value_node) == Some(lease.number)
+                && let Some(write) = table.attached.remove(value_node)
             {
-                state.release(value_node, write);
+                table.release(value_node, write);
             }
         }
     }

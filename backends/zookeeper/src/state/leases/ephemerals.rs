@@ -4,12 +4,10 @@
 use std::collections::HashSet;
 
 use kvdb_core::{Error, ErrorKind, Result};
-use kvdb_net::Call;
 use parking_lot::Mutex;
 use tokio::sync::{RwLock, RwLockReadGuard};
 
-use crate::connection::budget::Client;
-use crate::connection::client::{Sessions, reply};
+use crate::connection::{Client, Sessions, read_reply};
 
 /// The limit on path bytes per session: half of the default `jute.maxbuffer`.
 const LIMIT: usize = 512 << 10;
@@ -97,6 +95,6 @@ impl Ephemerals {
 
 /// Reads the paths of the ephemeral nodes that a client's session owns now.
 pub(crate) async fn list(sessions: &Sessions, client: &Client) -> Result<Vec<String>> {
-    reply(Call::Read, sessions.catch_up(client)).await?;
-    reply(Call::Read, client.get_ephemerals()).await
+    read_reply(sessions.catch_up(client)).await?;
+    read_reply(client.get_ephemerals()).await
 }

@@ -7,7 +7,7 @@ use kvdb_core::{Error, ErrorKind, Result};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::Leases;
-use crate::connection::budget::Client;
+use crate::connection::Client;
 use crate::state::leases::ephemerals::Ephemerals;
 
 /// The limit on lease sessions per handle. Including its other connections, a handle opens at most 32 per server.
@@ -35,14 +35,13 @@ impl Permits {
 }
 
 /// A session shared by leases with the same TTL, because servers accept only 60 connections per host by default.
-pub(crate) struct Session {
+pub(crate) struct TtlSession {
     pub(crate) client: Client,
-    pub(crate) id: i64,
     pub(crate) ephemerals: Ephemerals,
     pub(crate) _permit: OwnedSemaphorePermit,
 }
 
-pub(crate) type Slot = Arc<tokio::sync::Mutex<Weak<Session>>>;
+pub(crate) type Slot = Arc<tokio::sync::Mutex<Weak<TtlSession>>>;
 
 impl Leases {
     pub(crate) fn slot(&self, ttl: Duration) -> Slot {
