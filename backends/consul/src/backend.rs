@@ -12,6 +12,7 @@ use kvdb_core::{
     Limits, Op, Options, Outcome, Page, Read, Result, Scan, WatchSpec,
 };
 use kvdb_net::invalid;
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use crate::config::ConsulConfig;
@@ -19,12 +20,12 @@ use crate::connection::Client;
 use crate::connection::api::Item;
 use crate::connection::budget::OWN_QUERIES;
 use crate::protocol::marker::Depth;
-use crate::protocol::sizes::Sizes;
 use crate::state::acls::Acls;
 use crate::state::key_cache::KeyCache;
 use crate::state::last_index::LastIndex;
 use crate::state::returned::Returned;
-use crate::state::sessions::{OwnSessions, SessionNode};
+use crate::state::sessions::{Node, OwnSessions};
+use crate::state::sightings::Sightings;
 use crate::state::waiters::SharedQueries;
 use crate::state::{Cluster, ttl_bounds};
 use crate::{admin, lock_delay, watch};
@@ -49,7 +50,7 @@ pub static FACTORY: BackendFactory = BackendFactory {
     api: "consulv1",
     package: concat!(env!("CARGO_PKG_NAME"), " ", env!("CARGO_PKG_VERSION")),
     capabilities: CAPABILITIES,
-    limits: || ConsulConfig::limits(None, &Sizes::default()),
+    limits: || ConsulConfig::default().limits(None),
     connect: |endpoints, options| Box::pin(connect(endpoints, options)),
     version: |endpoint, options| Box::pin(version(endpoint, options)),
 };
@@ -80,7 +81,7 @@ fn with_batching(backend: ConsulBackend, config: &ConsulConfig) -> Arc<dyn Backe
     }
     let cluster = Arc::clone(&backend.0);
     kvdb_net::batched(Arc::new(backend), config.max_txn_ops, move |key, fetched| {
-        cluster.queries.sightings.note(&KeyRange::single(key.clone()), fetched.revision, fetched.entry.as_slice());
+        cluster.sightings.note(&KeyRange::single(key.clone()), fetched.revision, fetched.entry.as_slice());
     })
 }
 
@@ -117,7 +118,7 @@ impl ConsulBackend {
     async fn start(endpoints: &[String], config: &ConsulConfig) -> Result<Self> {
         let client = Client::new(config, endpoints)?;
         // If this fails, the bounds are taken from the first rejected grant.
-        let bounds = tokio::time::timeout(DEFAULT_TIMEOUT, ttl_bounds::read(&client, config.datacenter.as_deref()));
+        let bounds = tokio::time::timeout(DEFAULT_TIMEOUT, ttl_bounds::read(&client));
         let (bounds, checked) = tokio::join!(bounds, client.check_endpoints());
         checked?;
         let cluster = Cluster {
@@ -126,15 +127,14 @@ impl ConsulBackend {
             keys: KeyCache::default(),
             last_index: LastIndex::default(),
             depth: Depth::default(),
-            wait: config.watch_wait,
-            watch_rate: config.watch_rate,
             sessions: OwnSessions::default(),
             own_queries: Arc::new(Semaphore::new(OWN_QUERIES)),
             queries: SharedQueries::new(),
+            sightings: Sightings::default(),
             returned: Returned::new(),
             acls: Acls::default(),
             bounds: ttl_bounds::Bounds::new(bounds.ok().flatten()),
-            node: SessionNode::new(config),
+            node: Mutex::new(Node::first(config)),
             lock_delay: if config.lock_delay { lock_delay::LONGEST } else { Duration::ZERO },
         };
         Ok(Self(Arc::new(cluster)))
@@ -158,7 +158,7 @@ impl Backend for ConsulBackend {
     }
 
     fn limits(&self) -> Limits {
-        self.0.bounds.limits(&self.0.client.sizes)
+        self.0.bounds.limits(&self.0.client.config)
     }
 
     async fn get(&self, key: &Key, read: &Read) -> Result<Fetched> {

@@ -7,8 +7,7 @@ use std::time::Duration;
 use kvdb_core::{Error, ErrorKind, Retry};
 use kvdb_net::{Call, Effect, Failure, root_cause, tls_problem};
 
-use crate::protocol::sizes::DEFAULT_BYTES;
-use crate::protocol::{duration, origin};
+use crate::protocol::{DEFAULT_BYTES, duration, origin};
 
 /// An agent's error reply, kept as the source of an error.
 #[derive(Debug)]
@@ -181,6 +180,11 @@ const TOO_LARGE: &str = "the request is above Consul's `limits.txn_max_req_len`,
 const UNREGISTERED: &str = "the session's node is not in the catalog of the datacenter: wait for the agent to join, or set \
     `session_node` to a registered node";
 
+const NO_REMOTE_SERVER: &str = "no server of the datacenter can be reached";
+
+const NOT_A_SERVER: &str =
+    "a client agent creates no session in another datacenter: connect to a server, or to an agent of that datacenter";
+
 const TOO_MANY: &str = "the agent has too many connections or requests from here: see its \
     `limits.http_max_conns_per_client` and `limits.rpc_rate`";
 
@@ -210,32 +214,24 @@ fn identity(text: &str) -> Option<Failure> {
 /// [1]: https://github.com/hashicorp/consul/blob/03658a093a6e785221f04380a4d86f87e9c0792a/agent/structs/errors.go
 fn server_failure(text: &str) -> Failure {
     use Effect::{NotDone, Refused, Unknown};
-    let is = |kind, effect, message: &'static str| Failure::new(kind, effect, message);
-    if text.starts_with("No cluster leader") || text.starts_with("Raft leader not found in server lookup mapping") {
-        is(ErrorKind::NoQuorum, NotDone, "the servers have no leader")
-    } else if text.starts_with("node is not the leader")
-        || text.starts_with("timed out enqueuing operation")
-        || text.starts_with("leadership transfer in progress")
-    {
-        is(ErrorKind::Unavailable, NotDone, "the leader is changing")
-    } else if text.starts_with("leadership lost while committing log") {
-        is(ErrorKind::Unavailable, Unknown, "the leader changed")
-    } else if text.starts_with("rpc error getting client") {
-        is(ErrorKind::Unavailable, NotDone, "the agent cannot reach the leader")
-    } else if text.starts_with("No known Consul servers") {
-        is(ErrorKind::Unavailable, NotDone, "the agent knows no server that is alive")
-    } else if text.starts_with("Remote DC has no server currently reachable") {
-        is(ErrorKind::Unavailable, NotDone, "no server of the datacenter can be reached")
-    } else if text.contains(NO_NODE) {
-        is(ErrorKind::Unavailable, NotDone, UNREGISTERED)
-    } else if text.starts_with(NEEDS_SERVER) {
-        let advice = "a client agent creates no session in another datacenter: connect to a server, or to an agent of that \
-                      datacenter";
-        is(ErrorKind::Unavailable, NotDone, advice)
-    } else if text.starts_with(NO_PATH) {
-        is(ErrorKind::InvalidConfig, Refused, "the servers know no such datacenter")
-    } else {
-        is(ErrorKind::Unavailable, Unknown, "the servers failed")
+    use ErrorKind::{InvalidConfig, NoQuorum, Unavailable};
+    let by_start = [
+        ("No cluster leader", NoQuorum, NotDone, "the servers have no leader"),
+        ("Raft leader not found in server lookup mapping", NoQuorum, NotDone, "the servers have no leader"),
+        ("node is not the leader", Unavailable, NotDone, "the leader is changing"),
+        ("timed out enqueuing operation", Unavailable, NotDone, "the leader is changing"),
+        ("leadership transfer in progress", Unavailable, NotDone, "the leader is changing"),
+        ("leadership lost while committing log", Unavailable, Unknown, "the leader changed"),
+        ("rpc error getting client", Unavailable, NotDone, "the agent cannot reach the leader"),
+        ("No known Consul servers", Unavailable, NotDone, "the agent knows no server that is alive"),
+        ("Remote DC has no server currently reachable", Unavailable, NotDone, NO_REMOTE_SERVER),
+        (NEEDS_SERVER, Unavailable, NotDone, NOT_A_SERVER),
+        (NO_PATH, InvalidConfig, Refused, "the servers know no such datacenter"),
+    ];
+    match by_start.into_iter().find(|(start, ..)| text.starts_with(start)) {
+        Some((_, kind, effect, message)) => Failure::new(kind, effect, message),
+        None if text.contains(NO_NODE) => Failure::new(Unavailable, NotDone, UNREGISTERED),
+        None => Failure::new(Unavailable, Unknown, "the servers failed"),
     }
 }
 

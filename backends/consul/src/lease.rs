@@ -28,7 +28,7 @@ impl Cluster {
     }
 
     /// Creates a session on the best node that the handle may use.
-    async fn create(&self, ttl: Duration, lock_delay: Duration) -> Result<Created> {
+    async fn create(&self, ttl: Duration, lock_delay: Duration) -> Result<Session> {
         let mut node = self.node.lock().clone();
         let mut may_register_later = false;
         if matches!(node, Node::Agentless) {
@@ -42,7 +42,9 @@ impl Cluster {
         }
         let made = match self.create_on(node.name(), ttl, lock_delay).await {
             Err(error)
-                if self.node.datacenter.is_some() && !matches!(node, Node::Named(_)) && has_text(&error, NO_NODE) =>
+                if self.client.config.datacenter.is_some()
+                    && !matches!(node, Node::Named(_))
+                    && has_text(&error, NO_NODE) =>
             {
                 node = Node::Server(self.healthy_server().await?.ok_or(error)?);
                 self.create_on(node.name(), ttl, lock_delay).await?
@@ -61,13 +63,13 @@ impl Cluster {
 
     /// Creates a session on the agentless node, and registers that node if it is missing. Returns `None` if the catalog is
     /// unavailable although sessions are not, as behind a gateway that routes only some paths.
-    async fn create_agentless(&self, ttl: Duration, lock_delay: Duration) -> Result<Option<Created>> {
+    async fn create_agentless(&self, ttl: Duration, lock_delay: Duration) -> Result<Option<Session>> {
         match self.create_on(Some(AGENTLESS), ttl, lock_delay).await {
             Err(error) if has_text(&error, NO_NODE) => {
                 // The catalog requires an address, but nothing connects to it. This endpoint ignores the datacenter in
                 // the URL (measured on 1.8.7).
                 let node = json!({
-                    "Datacenter": self.node.datacenter.as_deref().unwrap_or_default(),
+                    "Datacenter": self.client.config.datacenter.as_deref().unwrap_or_default(),
                     "Node": AGENTLESS,
                     "Address": "127.0.0.1",
                     "SkipNodeUpdate": true,
@@ -89,8 +91,9 @@ impl Cluster {
         Ok(servers.pointer("/0/Node/Node").and_then(|node| node.as_str()).map(str::to_owned))
     }
 
-    async fn create_on(&self, node: Option<&str>, ttl: Duration, lock_delay: Duration) -> Result<Created> {
-        let (ttl, lock_delay) = (duration::milliseconds(ttl), &duration::milliseconds(lock_delay));
+    async fn create_on(&self, node: Option<&str>, ttl: Duration, lock_delay: Duration) -> Result<Session> {
+        let ttl = duration::milliseconds(ttl);
+        let lock_delay = &duration::milliseconds(lock_delay);
         let session = NewSession { name: NAME, ttl, behavior: "delete", lock_delay, node, node_checks: [] };
         let body = serde_json::to_vec(&session)
             .map_err(|source| Error::new(ErrorKind::Internal, "a session has no JSON form").with_source(source))?;
@@ -107,7 +110,7 @@ impl Cluster {
     pub(crate) async fn keep_alive(&self, lease: &LeaseId) -> Result<Duration> {
         let id = session(lease)?;
         let reply = self.client.send(&Request::put(format!("/v1/session/renew/{id}"), "").keep_alive()).await?;
-        let sessions: Vec<Session> = if reply.status == 404 { Vec::new() } else { reply.json()? };
+        let sessions: Vec<Session> = reply.list()?;
         let Some(session) = sessions.first() else { return Err(self.explain_missing(id).await) };
         // Another program's session may have no TTL. It never expires, so this returns the longest TTL.
         Ok(duration::parse(&session.ttl).filter(|ttl| !ttl.is_zero()).unwrap_or(LONGEST))
@@ -133,8 +136,7 @@ impl Cluster {
     /// # Errors
     /// Returns `Unsupported` if the session is not listed. ACLs hide a session, so it may still exist.
     pub(crate) async fn lease_info(&self, lease: &LeaseId) -> Result<LeaseInfo> {
-        let found = self.client.send(&info(session(lease)?)).await?;
-        let sessions: Vec<Session> = if found.status == 200 { found.json()? } else { Vec::new() };
+        let sessions: Vec<Session> = self.client.send(&info(session(lease)?)).await?.list()?;
         let session = sessions.first().ok_or_else(|| Error::unsupported(Capabilities::LEASE_INFO))?;
         let ttl = duration::parse(&session.ttl).filter(|ttl| !ttl.is_zero()).unwrap_or(Duration::MAX);
         let mut info = LeaseInfo::new(ttl, ttl, Vec::new());
@@ -145,21 +147,10 @@ impl Cluster {
     /// Destroys a session. Consul reports no error if the session does not exist, so this reads it first.
     pub(crate) async fn revoke(&self, lease: &LeaseId) -> Result<()> {
         let id = session(lease)?;
-        let found = self.client.send(&info(id)).await?;
-        let sessions: Vec<Session> = if found.status == 200 { found.json()? } else { Vec::new() };
+        let sessions: Vec<Session> = self.client.send(&info(id)).await?.list()?;
         if !sessions.iter().any(|session| session.id == id) {
             return Err(lease_gone());
         }
-        self.destroy(id).await
-    }
-
-    async fn destroy(&self, id: &str) -> Result<()> {
         self.client.send(&Request::put(format!("/v1/session/destroy/{id}"), "")).await.map(drop)
     }
-}
-
-#[derive(serde::Deserialize)]
-struct Created {
-    #[serde(rename = "ID")]
-    id: String,
 }

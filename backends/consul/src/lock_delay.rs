@@ -6,11 +6,10 @@ use std::time::Duration;
 
 use kvdb_core::{ErrorKind, Key, Result};
 
-use crate::connection::api::{KvOp, TxnReply};
+use crate::connection::api::KvOp;
 use crate::connection::{Client, Request};
 use crate::error::operation_refused;
 use crate::keys::commit::{encode, unknown_refusal};
-use crate::keys::transaction::{Role, Step};
 use crate::protocol::key_path::name;
 
 /// The maximum lock delay. The servers cap longer delays at this value.
@@ -28,10 +27,10 @@ pub(crate) async fn is_delayed(client: &Client, key: &Key) -> Result<bool> {
 ///
 /// [1]: https://github.com/hashicorp/consul/blob/06d59c03b93ef362104ea5cd3477fc1c780f9ce0/agent/consul/kvs_endpoint.go
 async fn probe(client: &Client, key: &Key) -> Result<bool> {
-    let op = KvOp { verb: "lock", key: name(key), session: Some(NO_SESSION), ..KvOp::default() };
-    let request = Request::put("/v1/txn", encode(client, vec![Step { op, role: Role::Guard }])?).repeatable();
-    let reply: TxnReply = client.send(&request).await?.json()?;
-    let what = reply.errors.iter().flatten().next().map_or("no reason", |refusal| &refusal.what);
+    let op = KvOp { session: Some(NO_SESSION), ..KvOp::new("lock", name(key)) };
+    let request = Request::put("/v1/txn", encode(client, &[op])?).repeatable();
+    let reply = client.send(&request).await?.txn()?;
+    let what = reply.errors.first().map_or("no reason", |refusal| &refusal.what);
     match operation_refused(what) {
         _ if what.ends_with("due to lock delay") => Ok(true),
         Some(error) if *error.kind() == ErrorKind::LeaseNotFound => Ok(false),

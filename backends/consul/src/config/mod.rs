@@ -2,6 +2,7 @@
 
 pub(crate) mod environment;
 pub(crate) mod scope;
+mod sizes;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -12,7 +13,8 @@ use kvdb_net::{Endpoint, TlsOptions, invalid, parse_endpoints, uses_tls};
 use serde::Deserialize;
 
 use crate::config::scope::Scope;
-use crate::protocol::sizes::{DEFAULT_BYTES, DEFAULT_OPS, KEY_BYTES, Sizes};
+use crate::config::sizes::{DEFAULT_OPS, KEY_BYTES};
+use crate::protocol::DEFAULT_BYTES;
 
 /// The longest TTL of a session. No setting changes it.
 pub(crate) const LONGEST: Duration = Duration::from_hours(24);
@@ -142,11 +144,6 @@ impl ConsulConfig {
         Scope { partition: self.partition.clone(), namespace: self.namespace.clone() }.checked()
     }
 
-    pub(crate) fn sizes(&self) -> Result<Sizes> {
-        let Self { max_request_bytes, max_value_bytes, max_txn_ops, .. } = *self;
-        Sizes { max_request_bytes, max_value_bytes, max_txn_ops }.checked()
-    }
-
     fn tls_options(&self) -> Result<TlsOptions<'_>> {
         let server_name = match (self.server_name.as_deref(), self.ca_auth_address.as_deref()) {
             (Some(one), Some(other)) if one != other => {
@@ -185,16 +182,16 @@ impl ConsulConfig {
     }
 
     /// Returns the store's limits. `bounds` is the minimum and maximum TTL, or `None` if no server has reported them yet.
-    pub(crate) fn limits(bounds: Option<(Duration, Duration)>, sizes: &Sizes) -> Limits {
+    pub(crate) fn limits(&self, bounds: Option<(Duration, Duration)>) -> Limits {
         let (ttl_min, ttl_max) = bounds.unwrap_or(BOUNDS);
         Limits {
             key_bytes: KEY_BYTES,
-            value_bytes: sizes.value_bytes(),
+            value_bytes: self.value_bytes(),
             // Each write takes two operations. A batch of deletions needs one more for its marker.
-            batch_ops: (sizes.max_txn_ops - 1) / 2,
-            batch_bytes: sizes.payload_bytes() + KEY_BYTES,
+            batch_ops: (self.max_txn_ops - 1) / 2,
+            batch_bytes: self.payload_bytes() + KEY_BYTES,
             // Each put may attach its key to another session.
-            leases_per_batch: (sizes.max_txn_ops - 1) / 2,
+            leases_per_batch: (self.max_txn_ops - 1) / 2,
             ttl_known: bounds.is_some(),
             ttl_min,
             ttl_max: Some(ttl_max),

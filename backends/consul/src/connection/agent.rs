@@ -1,6 +1,5 @@
 //! The agents of a handle, each with its connections and its queue of requests.
 
-use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;

@@ -12,6 +12,7 @@ use serde::de::{self, Deserializer};
 use serde::{Deserialize, Serialize, Serializer};
 
 use crate::config::scope::Scope;
+use crate::error::operation_refused;
 use crate::protocol::key_path;
 
 /// A stored key.
@@ -77,19 +78,19 @@ struct TxnOp<'a> {
 #[derive(Debug, Serialize)]
 struct Scoped<'a> {
     #[serde(flatten)]
-    op: KvOp<'a>,
+    op: &'a KvOp<'a>,
     #[serde(flatten)]
     scope: &'a Scope,
 }
 
-pub(crate) fn txn_body<'a>(ops: impl IntoIterator<Item = KvOp<'a>>, scope: &'a Scope) -> kvdb_core::Result<Vec<u8>> {
-    let ops: Vec<_> = ops.into_iter().map(|op| TxnOp { kv: Scoped { op, scope } }).collect();
+pub(crate) fn txn_body(ops: &[KvOp<'_>], scope: &Scope) -> kvdb_core::Result<Vec<u8>> {
+    let ops: Vec<_> = ops.iter().map(|op| TxnOp { kv: Scoped { op, scope } }).collect();
     serde_json::to_vec(&ops)
         .map_err(|source| Error::new(ErrorKind::Internal, "a transaction has no JSON form").with_source(source))
 }
 
 /// An operation on a key. Fields that the verb does not use are left out.
-#[derive(Debug, Default, Serialize)]
+#[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct KvOp<'a> {
     pub(crate) verb: &'static str,
@@ -102,6 +103,12 @@ pub(crate) struct KvOp<'a> {
     pub(crate) index: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) session: Option<&'a str>,
+}
+
+impl<'a> KvOp<'a> {
+    pub(crate) fn new(verb: &'static str, key: impl Into<Cow<'a, str>>) -> Self {
+        Self { verb, key: key.into(), value: None, flags: None, index: None, session: None }
+    }
 }
 
 /// Bytes, written to JSON as base64.
@@ -119,18 +126,39 @@ impl Serialize for Base64<'_> {
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub(crate) struct TxnReply {
-    pub(crate) results: Option<Vec<TxnResult>>,
-    pub(crate) errors: Option<Vec<TxnError>>,
+    #[serde(skip)]
+    pub(crate) is_committed: bool,
+    #[serde(deserialize_with = "or_empty")]
+    results: Vec<TxnResult>,
+    #[serde(deserialize_with = "or_empty")]
+    pub(crate) errors: Vec<TxnError>,
     /// Whether results were omitted that the token may not read. Reported since Consul 1.11.
     #[serde(rename = "ResultsFilteredByACLs")]
     pub(crate) is_filtered: bool,
 }
 
+impl TxnReply {
+    /// Returns the entries that the operations wrote or read.
+    pub(crate) fn into_items(self) -> Vec<Item> {
+        self.results.into_iter().map(|result| result.kv).collect()
+    }
+
+    /// Fails if an operation was refused for another reason than the state of its key.
+    pub(crate) fn check(&self) -> kvdb_core::Result<()> {
+        self.errors.iter().find_map(|refusal| operation_refused(&refusal.what)).map_or(Ok(()), Err)
+    }
+}
+
+/// Go writes an empty list as `null`.
+fn or_empty<'de, D: Deserializer<'de>, T: Deserialize<'de>>(from: D) -> Result<Vec<T>, D::Error> {
+    Option::deserialize(from).map(Option::unwrap_or_default)
+}
+
 /// The entry that one operation wrote or read. Deletions and failed conditions have none.
 #[derive(Debug, Deserialize)]
-pub(crate) struct TxnResult {
+struct TxnResult {
     #[serde(rename = "KV")]
-    pub(crate) kv: Item,
+    kv: Item,
 }
 
 /// Why one operation was refused.
@@ -196,9 +224,8 @@ mod tests {
 
     #[test]
     fn an_operation_contains_only_the_fields_of_its_verb() {
-        let op =
-            KvOp { verb: "cas", key: "a\"b".into(), value: Some(Base64(b"v1")), index: Some(0), ..KvOp::default() };
-        let text = String::from_utf8(txn_body([op], &Scope::default()).unwrap()).unwrap();
+        let op = KvOp { value: Some(Base64(b"v1")), index: Some(0), ..KvOp::new("cas", "a\"b") };
+        let text = String::from_utf8(txn_body(&[op], &Scope::default()).unwrap()).unwrap();
         assert_eq!(text, r#"[{"KV":{"Verb":"cas","Key":"a\"b","Value":"djE=","Index":0}}]"#);
     }
 }

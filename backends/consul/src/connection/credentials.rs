@@ -1,6 +1,5 @@
 //! Sends requests with the token and the gateway's password, and reloads them from their files if they are rejected.
 
-use std::future::Future;
 use std::sync::atomic::Ordering::Relaxed;
 
 use kvdb_core::{Error, ErrorKind, Result, Secret};
@@ -62,7 +61,7 @@ fn lacks_rights(result: &Result<Reply>) -> bool {
     let denies = |error: &Error| matches!(error.kind(), ErrorKind::Unauthenticated | ErrorKind::PermissionDenied);
     match result {
         Ok(reply) if reply.status == 409 => {
-            let refusals = reply.json::<TxnReply>().ok().and_then(|reply| reply.errors).unwrap_or_default();
+            let refusals = reply.json::<TxnReply>().unwrap_or_default().errors;
             refusals.iter().filter_map(|refusal| operation_refused(&refusal.what)).any(|error| denies(&error))
         }
         Ok(reply) => reply.filtered && reply.call == Call::Read,

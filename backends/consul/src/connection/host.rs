@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use kvdb_net::{Endpoint, Lookups};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use rustls::ClientConfig;
 use tokio::sync::{Notify, Semaphore};
@@ -61,10 +61,6 @@ impl Host {
     pub(crate) fn is_name(&self) -> bool {
         self.endpoint.host.parse::<IpAddr>().is_err()
     }
-
-    pub(crate) fn slots(&self) -> MutexGuard<'_, Slots> {
-        self.slots.lock()
-    }
 }
 
 /// One agent of a host. Resolves every name to the addresses of that agent.
@@ -82,7 +78,7 @@ impl Resolve for Slot {
                 true => ADDRESSES.try_with(Vec::clone)?,
                 false => kvdb_net::resolve(&host.endpoint.host, host.endpoint.port).await?,
             };
-            let mut slots = host.slots();
+            let mut slots = host.slots.lock();
             let agents = slots.agents();
             let own = slots.assign(found, number);
             // This error restarts the request, so that it can also use the new agents.

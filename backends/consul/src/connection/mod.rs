@@ -44,7 +44,6 @@ pub(crate) use crate::connection::request::{Reply, Request};
 use crate::connection::route::LEADER;
 use crate::error::{challenged, dead_connection, has_new_addresses, interrupted, queued, rerouted, silent, unanswered};
 use crate::protocol::key_path::Paths;
-use crate::protocol::sizes::Sizes;
 
 /// How long to wait for any reply to start. An application's call usually hits its own timeout first, but background
 /// tasks have no other timeout.
@@ -52,13 +51,12 @@ const REPLY_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Sends requests to a store's agents. The agent pool can be replaced, and its lock is held only to clone or replace the pointer.
 pub(crate) struct Client {
-    config: ConsulConfig,
+    pub(crate) config: ConsulConfig,
     agents: RwLock<Arc<Pool<Agent>>>,
     one_store: OneStore<Peers>,
     token: Credential,
     user: Option<User>,
     pub(crate) scope: Scope,
-    pub(crate) sizes: Sizes,
     pub(crate) paths: Paths,
     /// Whether the datacenter has ever replied.
     reached: AtomicBool,
@@ -75,31 +73,32 @@ impl fmt::Debug for Client {
 impl Client {
     /// Prepares the connections to all endpoints, but does not connect yet.
     pub(crate) fn new(config: &ConsulConfig, endpoints: &[String]) -> Result<Self> {
-        Ok(Self {
+        let client = Self {
             config: config.clone(),
             agents: RwLock::new(agents(config, endpoints)?),
             one_store: OneStore::default(),
             token: token::read(config)?,
             user: User::read(config)?,
             scope: config.scope()?,
-            sizes: config.sizes()?,
             paths: Paths::default(),
             reached: false.into(),
             reply_timeout: REPLY_TIMEOUT,
-        })
+        };
+        config.check_sizes()?;
+        Ok(client)
     }
 
     /// Returns the agent pool, after adding an agent for each newly resolved address.
     fn agents(&self) -> Arc<Pool<Agent>> {
         let agents = Arc::clone(&self.agents.read());
-        if hosts(&agents).map(|host| host.slots().agents()).sum::<usize>() == agents.servers().len() {
+        if hosts(&agents).map(|host| host.slots.lock().agents()).sum::<usize>() == agents.servers().len() {
             return agents;
         }
         let mut agents = self.agents.write();
         let mut all = agents.servers().to_vec();
         for host in hosts(&agents) {
             let known = all.iter().filter(|agent| Arc::ptr_eq(&agent.slot.host, host)).count();
-            let slots = (known..host.slots().agents()).map(|number| Slot { host: Arc::clone(host), number });
+            let slots = (known..host.slots.lock().agents()).map(|number| Slot { host: Arc::clone(host), number });
             all.extend(slots.flat_map(|slot| Agent::new(&self.config, slot)));
         }
         let current = all.iter().position(|agent| agents.current().is_some_and(|it| Arc::ptr_eq(it, agent)));

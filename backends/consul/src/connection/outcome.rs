@@ -57,13 +57,8 @@ impl Outcome {
         let may_try_next_agent = had_no_effect && !(request.hold.is_some() && error == ErrorKind::Timeout);
         match error.kind() {
             ErrorKind::NoQuorum => Self::NoQuorum(error),
-            ErrorKind::Unavailable | ErrorKind::Timeout => {
-                if may_try_next_agent {
-                    Self::AgentFailed(error)
-                } else {
-                    Self::RequestFailed(error)
-                }
-            }
+            ErrorKind::Unavailable | ErrorKind::Timeout if may_try_next_agent => Self::AgentFailed(error),
+            ErrorKind::Unavailable | ErrorKind::Timeout => Self::RequestFailed(error),
             _ => Self::Replied(Err(error)),
         }
     }

@@ -1,14 +1,15 @@
 //! A request that any agent can serve, and its reply.
 
-use std::future::Future;
 use std::time::Duration;
 
 use bytes::Bytes;
 use kvdb_core::Result;
 use kvdb_net::Call;
 use reqwest::Method;
+use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
+use crate::connection::api::TxnReply;
 use crate::error::{refused, silent, unanswered, unreadable};
 use crate::protocol::origin;
 
@@ -76,8 +77,21 @@ pub(crate) struct Reply {
 }
 
 impl Reply {
-    pub(crate) fn json<T: serde::de::DeserializeOwned>(&self) -> Result<T> {
+    pub(crate) fn json<T: DeserializeOwned>(&self) -> Result<T> {
         serde_json::from_slice(&self.body).map_err(|source| unreadable(self.call, source))
+    }
+
+    /// Parses a list of keys or sessions. Consul replies with status 404 instead of an empty list of keys.
+    pub(crate) fn list<T: DeserializeOwned>(&self) -> Result<Vec<T>> {
+        if self.status == 404 { Ok(Vec::new()) } else { self.json() }
+    }
+
+    /// Parses the reply to a transaction.
+    pub(crate) fn txn(&self) -> Result<TxnReply> {
+        let mut txn: TxnReply = self.json()?;
+        txn.is_committed = self.status == 200;
+        txn.is_filtered |= self.filtered;
+        Ok(txn)
     }
 }
 
@@ -89,7 +103,7 @@ pub(super) async fn receive(mut response: reqwest::Response, prefix: &str, call:
     let filtered = header("X-Consul-Results-Filtered-By-ACLs") == Some("true");
     let allows_by_default = header("X-Consul-Default-ACL-Policy").map(|policy| policy == "allow");
     let mut body = Vec::new();
-    while let Some(chunk) = within(call, CHUNK_TIMEOUT, response.chunk()).await? {
+    while let Some(chunk) = next_chunk(&mut response, call).await? {
         body.extend_from_slice(&chunk);
     }
     // Lets the connection return to the pool. Otherwise the next request in the queue opens another one.
@@ -101,7 +115,7 @@ pub(super) async fn receive(mut response: reqwest::Response, prefix: &str, call:
     Ok(Reply { status, index: index.unwrap_or(0), filtered, allows_by_default, body: body.into(), call })
 }
 
-async fn within<T>(call: Call, limit: Duration, reply: impl Future<Output = reqwest::Result<T>>) -> Result<T> {
-    let reply = timeout(limit, reply).await.map_err(|_| silent(call, limit))?;
-    reply.map_err(|source| unanswered(call, source))
+async fn next_chunk(response: &mut reqwest::Response, call: Call) -> Result<Option<Bytes>> {
+    let chunk = timeout(CHUNK_TIMEOUT, response.chunk()).await.map_err(|_| silent(call, CHUNK_TIMEOUT))?;
+    chunk.map_err(|source| unanswered(call, source))
 }

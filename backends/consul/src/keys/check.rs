@@ -9,31 +9,25 @@ use futures_util::future::try_join_all;
 use kvdb_core::{Fetched, Guard, Key, Read, Result};
 
 use crate::connection::Request;
-use crate::connection::api::{KvOp, TxnReply};
-use crate::error::operation_refused;
+use crate::connection::api::KvOp;
 use crate::keys::commit::encode;
-use crate::keys::transaction::{Role, State, Step, state_in_refusal};
+use crate::keys::transaction::{State, state_in_refusal};
 use crate::protocol::key_path::name;
 use crate::state::Cluster;
 
 impl Cluster {
     /// Returns whether all guards hold at one index.
     pub(crate) async fn all_hold(&self, guards: &[Guard]) -> Result<bool> {
-        let steps = guards.iter().map(|guard| {
+        let checks = guards.iter().map(|guard| {
             // No key has index 0, so a check for it always fails, and the error shows whether the key exists.
             let index = Some(if let Guard::Unchanged(_, revision) = guard { revision.get() } else { 0 });
-            Step {
-                op: KvOp { verb: "check-index", key: name(guard.key()), index, ..KvOp::default() },
-                role: Role::Guard,
-            }
+            KvOp { index, ..KvOp::new("check-index", name(guard.key())) }
         });
-        let request = Request::put("/v1/txn?consistent", encode(&self.client, steps.collect())?).repeatable();
-        let refusals = self.client.send(&request).await?.json::<TxnReply>()?.errors.unwrap_or_default();
-        if let Some(error) = refusals.iter().find_map(|refusal| operation_refused(&refusal.what)) {
-            return Err(error);
-        }
+        let request = Request::put("/v1/txn?consistent", encode(&self.client, &Vec::from_iter(checks))?).repeatable();
+        let reply = self.client.send(&request).await?.txn()?;
+        reply.check()?;
         Ok(guards.iter().enumerate().all(|(at, guard)| {
-            let what = refusals.iter().find(|refusal| refusal.op_index == at).map(|refusal| refusal.what.as_str());
+            let what = reply.errors.iter().find(|refusal| refusal.op_index == at).map(|refusal| refusal.what.as_str());
             match guard {
                 Guard::Absent(_) => what.and_then(state_in_refusal) == Some(State::Absent),
                 Guard::Present(_) => what.is_some_and(|what| what.ends_with("!= 0")),

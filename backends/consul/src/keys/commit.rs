@@ -7,15 +7,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use kvdb_core::backend::OWN_FLAGS;
 use kvdb_core::{Batch, Entry, Error, ErrorKind, Guard, Key, LeaseId, Op, OpResult, Outcome, Result, Retry, Revision};
 use kvdb_net::key_of;
 
-use crate::connection::api::{Item, Session, TxnReply, txn_body};
+use crate::connection::api::{Item, KvOp, Session, TxnReply, txn_body};
 use crate::connection::{Client, Request};
 use crate::error::operation_refused;
-use crate::keys::transaction::{self, Expected, Role, State, Step};
+use crate::keys::transaction::{self, Expected, Role, State};
 use crate::protocol::key_path::name;
 use crate::protocol::marker::marker;
 use crate::state::Cluster;
@@ -49,7 +48,7 @@ impl Cluster {
         let absent = batch.guards.iter().any(|guard| matches!(guard, Guard::Absent(_)));
         if batch.ops.is_empty() && batch.guards.len() > 1 && absent {
             return match self.all_hold(&batch.guards).await? {
-                true => self.committed(batch, &[], false, TxnReply::default()).await,
+                true => self.committed(batch, &[], false, Vec::new()).await,
                 false => Ok(Outcome::Conflict),
             };
         }
@@ -62,15 +61,15 @@ impl Cluster {
             let marker = self.marker_for(batch, &expectations)?;
             let steps =
                 transaction::steps(batch, &expectations, marker.as_ref().map(|marker| (&*marker.key, marker.flags)))?;
-            let roles: Vec<Role> = steps.iter().map(|step| step.role).collect();
-            let writes = steps.iter().any(|step| step.op.flags.is_some() || step.op.verb == "delete");
+            let (ops, roles): (Vec<_>, Vec<_>) = steps.into_iter().map(|step| (step.op, step.role)).unzip();
+            let writes = ops.iter().any(|op| op.flags.is_some() || op.verb == "delete");
             if !writes && roles.len() <= 1 {
                 match self.check_without_write(batch, &mut expectations).await? {
                     Verdict::Done(outcome) => return Ok(outcome),
                     Verdict::Again => continue,
                 }
             }
-            let body = encode(&self.client, steps)?;
+            let body = encode(&self.client, &ops)?;
             let request = match writes {
                 true => Request::put("/v1/txn", body),
                 false => Request::put("/v1/txn?consistent", body).repeatable(),
@@ -80,11 +79,10 @@ impl Cluster {
                 Err(error) if error.retry() == Retry::Ambiguous => {
                     return self.settle(batch, &expectations, marker.as_ref()).await.ok_or(error);
                 }
-                reply => reply?,
+                reply => reply?.txn()?,
             };
-            let response: TxnReply = reply.json()?;
-            if reply.status == 200 {
-                let outcome = self.committed(batch, &expectations, writes, response).await?;
+            if reply.is_committed {
+                let outcome = self.committed(batch, &expectations, writes, reply.into_items()).await?;
                 // Consul skips a write that repeats both the value and the flags, and then reports the key's old index.
                 if let Outcome::Committed { revision, .. } = &outcome
                     && writes
@@ -94,7 +92,7 @@ impl Cluster {
                 }
                 return Ok(outcome);
             }
-            if let Verdict::Done(outcome) = self.judge(batch, &mut expectations, &roles, response, marker.as_ref())? {
+            if let Verdict::Done(outcome) = self.judge(batch, &mut expectations, &roles, reply, marker.as_ref())? {
                 return Ok(outcome);
             }
         }
@@ -131,16 +129,10 @@ impl Cluster {
         if self.sessions.lock().contains(id) {
             return Ok(false);
         }
-        let found = self.client.send(&info(id)).await;
-        match found {
-            Ok(reply) if reply.status == 200 => {
-                let sessions: Vec<Session> = reply.json()?;
-                Ok(sessions.iter().all(|session| session.name != NAME))
-            }
-            Ok(_) => Ok(true),
+        match self.client.send(&info(id)).await {
             // A token that can create a session can also read it, so this session is not ours.
-            Err(error) if *error.kind() == ErrorKind::PermissionDenied => Ok(true),
-            Err(error) => Err(error),
+            Err(error) if error == ErrorKind::PermissionDenied => Ok(true),
+            reply => Ok(reply?.list::<Session>()?.iter().all(|session| session.name != NAME)),
         }
     }
 
@@ -216,7 +208,7 @@ impl Cluster {
     ) -> Result<Verdict> {
         let (mut conflict, mut gone, mut again) = (false, None, false);
         let mut reported = None;
-        for refusal in response.errors.unwrap_or_default() {
+        for refusal in response.errors {
             let role = roles.get(refusal.op_index).copied();
             if let Some(error) = operation_refused(&refusal.what) {
                 match (error.kind(), role, marker) {
@@ -269,9 +261,8 @@ impl Cluster {
         batch: &Batch,
         expectations: &[Expected],
         writes: bool,
-        response: TxnReply,
+        items: Vec<Item>,
     ) -> Result<Outcome> {
-        let items: Vec<Item> = response.results.unwrap_or_default().into_iter().map(|result| result.kv).collect();
         let mut revision = Revision::new(items.iter().map(|item| item.modify_index).max().unwrap_or(0));
         if !writes {
             // Nothing was written: return the store's current revision. The checked keys may have older ones.
@@ -295,9 +286,9 @@ impl Cluster {
             match op {
                 Op::Put { value, lease, .. } => {
                     let written = of_key().rev().find(|item| item.flags == expected.flags).ok_or_else(mismatched)?;
-                    let (created, modified) = (written.create_index, written.modify_index);
-                    let theirs = written.holder().map(|session| LeaseId::Text(session.into()));
-                    let entry = entry(key, value, lease.as_ref().or(theirs.as_ref()), created, Revision::new(modified));
+                    // Consul omits the value from the result of a write.
+                    let mut entry = Entry { key: key.clone(), value: value.clone(), ..written.clone().entry() };
+                    entry.lease = lease.clone().or(entry.lease);
                     self.keys.note(&entry);
                     Ok(OpResult::Put { entry, previous: previous() })
                 }
@@ -344,8 +335,9 @@ impl Cluster {
         let results = batch.ops.iter().zip(expectations).zip(found).map(|((op, expected), item)| match op {
             Op::Put { key, value, lease, .. } => {
                 // The key may have been written again since, but it must not have been recreated.
-                let created = item.map(|item| item.create_index).filter(|created| *created <= revision)?;
-                let entry = entry(key, value, lease.as_ref(), created, Revision::new(revision));
+                let present = item.filter(|item| item.create_index <= revision)?.entry();
+                let modified = Revision::new(revision);
+                let entry = Entry { key: key.clone(), value: value.clone(), modified, lease: lease.clone(), ..present };
                 Some(OpResult::Put { entry, previous: None })
             }
             _ => Some(OpResult::Deleted { removed: u64::from(expected.state != State::Absent), previous: None }),
@@ -355,29 +347,18 @@ impl Cluster {
     }
 }
 
-fn entry(key: &Key, value: &Bytes, lease: Option<&LeaseId>, created: u64, modified: Revision) -> Entry {
-    Entry {
-        key: key.clone(),
-        value: value.clone(),
-        created: Revision::new(created),
-        modified,
-        version: None,
-        lease: lease.cloned(),
-        ttl: None,
-    }
-}
-
 /// Returns the body of a transaction, or an error if the servers would refuse it as too large.
-pub(crate) fn encode(client: &Client, steps: Vec<Step<'_>>) -> Result<Vec<u8>> {
+pub(crate) fn encode(client: &Client, ops: &[KvOp<'_>]) -> Result<Vec<u8>> {
     let too_large = |size: usize, limit: usize, unit: &str| {
         let message = format!("the transaction has {size} {unit}, Consul takes {limit}");
         Err(Error::new(ErrorKind::TooLarge { limit }, message))
     };
-    let (max_ops, max_bytes) = (client.sizes.max_txn_ops, client.sizes.request_bytes());
-    if steps.len() > max_ops {
-        return too_large(steps.len(), max_ops, "operations, checks and reads included");
+    let max_ops = client.config.max_txn_ops;
+    let max_bytes = client.config.request_bytes();
+    if ops.len() > max_ops {
+        return too_large(ops.len(), max_ops, "operations, checks and reads included");
     }
-    let body = txn_body(steps.into_iter().map(|step| step.op), &client.scope)?;
+    let body = txn_body(ops, &client.scope)?;
     if body.len() > max_bytes {
         return too_large(body.len(), max_bytes, "bytes once encoded");
     }

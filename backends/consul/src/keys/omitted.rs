@@ -8,10 +8,9 @@ use kvdb_core::{Error, ErrorKind, Key, KeyRange, Result, key_text};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use crate::connection::api::{KvOp, TxnReply, txn_body};
-use crate::connection::{Reply, Request};
-use crate::error::{is_forbidden, operation_refused};
-use crate::keys::read::found;
+use crate::connection::Reply;
+use crate::connection::api::{KvOp, TxnReply};
+use crate::error::is_forbidden;
 use crate::protocol::key_path::{common_prefix, is_mangled, name};
 use crate::state::Cluster;
 
@@ -58,11 +57,9 @@ impl Cluster {
                 None => others.push(prefix),
             }
         }
-        for prefixes in others.chunks(self.client.sizes.max_txn_ops) {
-            let trees =
-                prefixes.iter().map(|prefix| KvOp { verb: "get-tree", key: (*prefix).into(), ..KvOp::default() });
-            let trees = Vec::from_iter(trees);
-            let is_filtered = match self.read_in_txn(trees, "consistent").await {
+        for prefixes in others.chunks(self.client.config.max_txn_ops) {
+            let trees = Vec::from_iter(prefixes.iter().map(|prefix| KvOp::new("get-tree", *prefix)));
+            let is_filtered = match self.read_in_txn(&trees, "consistent").await {
                 // A gateway may allow only plain reads, and an agent may reject some of the prefixes.
                 Err(error) if is_forbidden(&error) || error == ErrorKind::InvalidArgument => {
                     let mut is_filtered = false;
@@ -71,9 +68,7 @@ impl Cluster {
                     }
                     is_filtered
                 }
-                reply => {
-                    reply.map(|reply| reply.is_filtered || reply.errors.is_some_and(|errors| !errors.is_empty()))?
-                }
+                reply => reply.map(|reply| reply.is_filtered || !reply.errors.is_empty())?,
             };
             if is_filtered {
                 return Ok(true);
@@ -87,18 +82,6 @@ impl Cluster {
         Ok(self.read_key(prefix, "keys&separator=/&consistent", None).await?.map(|reply| reply.filtered))
     }
 
-    /// Sends a transaction that only reads.
-    pub(crate) async fn read_in_txn<'a>(
-        &'a self,
-        ops: impl IntoIterator<Item = KvOp<'a>>,
-        mode: &str,
-    ) -> Result<TxnReply> {
-        let request = Request::put(format!("/v1/txn?{mode}"), txn_body(ops, &self.client.scope)?).repeatable();
-        let reply = self.client.send(&request).await?;
-        let results: TxnReply = reply.json()?;
-        Ok(TxnReply { is_filtered: results.is_filtered || reply.filtered, ..results })
-    }
-
     /// Checks keys that were in a watch's previous list. Before Consul 1.11, and for a request without a token, a list
     /// doesn't say that it hides keys.
     ///
@@ -108,18 +91,16 @@ impl Cluster {
         if keys.is_empty() || !self.acls.may_be_enabled(&self.client).await {
             return Ok(());
         }
-        for keys in keys.chunks(self.client.sizes.max_txn_ops) {
-            let gets = Vec::from_iter(keys.iter().map(|key| KvOp { verb: "get", key: name(key), ..KvOp::default() }));
-            let refusals = match self.read_in_txn(gets, "consistent").await {
+        for keys in keys.chunks(self.client.config.max_txn_ops) {
+            let gets = Vec::from_iter(keys.iter().map(|key| KvOp::new("get", name(key))));
+            let reply = match self.read_in_txn(&gets, "consistent").await {
                 // A gateway may allow only plain reads.
-                Err(error) if is_forbidden(&error) => Vec::new(),
-                reply => reply?.errors.unwrap_or_default(),
+                Err(error) if is_forbidden(&error) => TxnReply::default(),
+                reply => reply?,
             };
-            if let Some(error) = refusals.iter().find_map(|refusal| operation_refused(&refusal.what)) {
-                return Err(error);
-            }
+            reply.check()?;
             // Reading an absent key fails. Any other key is hidden, or was created again.
-            let is_absent = |index: usize| refusals.iter().any(|refusal| refusal.op_index == index);
+            let is_absent = |index: usize| reply.errors.iter().any(|refusal| refusal.op_index == index);
             let doubtful = keys.iter().enumerate().filter(|(index, _)| !is_absent(*index));
             let reads = Vec::from_iter(doubtful.map(|(_, key)| self.item(key, "consistent")));
             try_join_all(reads).await?;
@@ -163,7 +144,7 @@ fn check_names(wanted: &[KeyRange], reply: &Reply) -> Result<()> {
     if !std::str::from_utf8(&reply.body).is_ok_and(|body| body.contains(r"\ufffd")) {
         return Ok(());
     }
-    for listed in found::<Box<RawValue>>(reply)? {
+    for listed in reply.list::<Box<RawValue>>()? {
         let json = serde_json::from_str::<Named<'_>>(listed.get()).map_or(listed.get(), |entry| entry.name.get());
         let name: String = serde_json::from_str(json).unwrap_or_default();
         if is_mangled(json) && wanted.iter().any(|range| range.contains(name.as_bytes())) {

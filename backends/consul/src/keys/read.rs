@@ -5,7 +5,6 @@ use std::time::Duration;
 use kvdb_core::backend::{Annotation, OWN_FLAGS};
 use kvdb_core::{Consistency, Entry, Error, ErrorKind, Fetched, Key, KeyRange, Page, Read, Result, Revision, Scan};
 use kvdb_net::pages;
-use serde::de::DeserializeOwned;
 
 use crate::connection::api::{Item, KvOp, TxnReply, txn_body};
 use crate::connection::{Reply, Request};
@@ -89,16 +88,19 @@ impl Cluster {
         }
     }
 
+    /// Sends a transaction that only reads.
+    pub(crate) async fn read_in_txn(&self, ops: &[KvOp<'_>], mode: &str) -> Result<TxnReply> {
+        let request = Request::put(format!("/v1/txn?{mode}"), txn_body(ops, &self.client.scope)?).repeatable();
+        self.client.send(&request).await?.txn()
+    }
+
     pub(crate) async fn get(&self, key: &Key, read: &Read) -> Result<Fetched> {
         let (item, revision) = self.item(key, mode(read)).await?;
         let entry = item.map(Item::entry);
-        match &entry {
-            Some(entry) => self.keys.note(entry),
-            None => self.keys.forget(key),
-        }
+        self.keys.note_read(key, entry.as_ref());
         self.returned.note(revision.get());
         if mode(read) != STALE {
-            self.queries.sightings.note(&KeyRange::single(key.clone()), revision, entry.as_slice());
+            self.sightings.note(&KeyRange::single(key.clone()), revision, entry.as_slice());
         }
         Ok(Fetched { entry, revision })
     }
@@ -109,7 +111,7 @@ impl Cluster {
         let before = self.last_index.get();
         let reply = if name.is_empty() { None } else { self.read_key(&name, mode, None).await? };
         let Some(reply) = reply else { return self.client.with_one_token(|| self.item_by_txn(&name, mode)).await };
-        Ok((found::<Item>(&reply)?.into_iter().next(), self.revision(mode, before, reply.index)))
+        Ok((reply.list::<Item>()?.into_iter().next(), self.revision(mode, before, reply.index)))
     }
 
     /// Converts a reply's index to a revision. `before` is the handle's last index at the time the request was sent.
@@ -135,15 +137,12 @@ impl Cluster {
                 Err(error) => return Err(error),
             };
         }
-        let op = KvOp { verb: "get", key: name.into(), ..KvOp::default() };
-        let body = txn_body([op], &self.client.scope)?;
-        let reply = self.client.send(&Request::put(format!("/v1/txn?{mode}"), body).repeatable()).await?;
-        let response: TxnReply = reply.json()?;
-        if let Some(result) = response.results.unwrap_or_default().into_iter().next() {
-            let revision = Revision::new(index.max(result.kv.modify_index));
-            return Ok((Some(result.kv), revision));
+        let mut reply = self.read_in_txn(&[KvOp::new("get", name)], mode).await?;
+        let refusals = std::mem::take(&mut reply.errors);
+        if let Some(item) = reply.into_items().into_iter().next() {
+            let revision = Revision::new(index.max(item.modify_index));
+            return Ok((Some(item), revision));
         }
-        let refusals = response.errors.unwrap_or_default();
         match refusals.first() {
             Some(refusal) if state_in_refusal(&refusal.what) == Some(State::Absent) => Ok((None, Revision::new(index))),
             Some(refusal) => {
@@ -180,7 +179,7 @@ impl Cluster {
         let wanted = if scan.wanted.is_empty() { std::slice::from_ref(range) } else { &scan.wanted };
         self.check_list(range, wanted, &reply).await?;
         let shown = |key: &Key| range.contains(key.as_bytes()) && !is_marker(key.as_bytes());
-        let items = found::<Item>(&reply)?;
+        let items = reply.list::<Item>()?;
         if let Some(annotations) = &scan.annotations {
             for item in items.iter().filter(|item| !OWN_FLAGS.contains(&item.flags)) {
                 annotations.add(key(item.key.clone()), Annotation::Flags(item.flags));
@@ -197,7 +196,7 @@ impl Cluster {
 
     /// Returns how long a watch must pause after reading `bytes` to stay within `watch_rate`.
     pub(crate) fn time_for(&self, bytes: usize) -> Duration {
-        Duration::from_secs(bytes as u64).checked_div(self.watch_rate).unwrap_or_default()
+        Duration::from_secs(bytes as u64).checked_div(self.client.config.watch_rate).unwrap_or_default()
     }
 
     /// Checks whether a list is empty only because the token may not read it. A plain read of the prefix shows that. If
@@ -211,12 +210,11 @@ impl Cluster {
         if self.read_key(near, STALE, None).await?.is_some() {
             return Ok(());
         }
-        let check = KvOp { verb: "check-index", key: near.into(), index: Some(1), ..KvOp::default() };
-        let refusals = match self.read_in_txn([check], STALE).await {
-            Err(error) if error == ErrorKind::InvalidArgument || is_forbidden(&error) => return Ok(()),
-            reply => reply?.errors.unwrap_or_default(),
-        };
-        refusals.iter().find_map(|refusal| operation_refused(&refusal.what)).map_or(Ok(()), Err)
+        let check = KvOp { index: Some(1), ..KvOp::new("check-index", near) };
+        match self.read_in_txn(&[check], STALE).await {
+            Err(error) if error == ErrorKind::InvalidArgument || is_forbidden(&error) => Ok(()),
+            reply => reply?.check(),
+        }
     }
 
     /// Returns the names of a range at one index.
@@ -224,7 +222,7 @@ impl Cluster {
         let before = self.last_index.get();
         let reply = self.read_prefix(common_prefix(range), &format!("keys&{mode}"), None).await?;
         self.check_list(range, std::slice::from_ref(range), &reply).await?;
-        let names: Vec<String> = found(&reply)?;
+        let names: Vec<String> = reply.list()?;
         let shown = |key: &Key| range.contains(key.as_bytes()) && !is_marker(key.as_bytes());
         let mut names: Vec<Key> = names.into_iter().map(key).filter(shown).collect();
         names.sort();
@@ -250,7 +248,7 @@ impl Cluster {
         } else {
             let snapshot = self.snapshot_for(range, scan, mode, None).await?;
             if mode != STALE && scan.wanted.is_empty() {
-                self.queries.sightings.note(range, snapshot.revision, &snapshot.entries);
+                self.sightings.note(range, snapshot.revision, &snapshot.entries);
             }
             (snapshot.revision, snapshot.entries, Vec::new())
         };
@@ -276,13 +274,12 @@ impl Cluster {
             let skipped = if scan.reverse { names.len() - limit } else { 0 };
             let names: Vec<Key> = names.into_iter().skip(skipped).take(limit).collect();
             let mut entries = Vec::with_capacity(limit);
-            for names in names.chunks(self.client.sizes.max_txn_ops.max(1)) {
+            for names in names.chunks(self.client.config.max_txn_ops) {
                 let all = match self.get_by_txn(names).await {
-                    Ok(Some(all)) => all,
-                    Ok(None) => return Ok(None),
-                    Err(error) if matches!(error.kind(), ErrorKind::TooLarge { .. }) => return Ok(None),
-                    Err(error) => return Err(error),
+                    Err(error) if matches!(error.kind(), ErrorKind::TooLarge { .. }) => None,
+                    all => all?,
                 };
+                let Some(all) = all else { return Ok(None) };
                 for fetched in all {
                     // If the key has not been written since the names were read, it had this value at that revision.
                     let Some(entry) = fetched.entry.filter(|entry| entry.modified <= revision) else { continue 'again };
@@ -301,35 +298,29 @@ impl Cluster {
     }
 
     async fn get_by_txn(&self, keys: &[Key]) -> Result<Option<Vec<Fetched>>> {
-        if keys.len() > self.client.sizes.max_txn_ops {
+        if keys.len() > self.client.config.max_txn_ops {
             return Ok(None);
         }
-        let names: Vec<_> = keys.iter().map(name).collect();
         // Reading an absent key fails the whole transaction. So each key is either read, or checked to be absent.
-        let mut present = vec![true; names.len()];
+        let mut present = vec![true; keys.len()];
         for _ in 0..ROUNDS {
-            let ops = names.iter().zip(&present).map(|(name, present)| {
-                let verb = if *present { "get" } else { "check-not-exists" };
-                KvOp { verb, key: (&**name).into(), ..KvOp::default() }
-            });
-            let body = txn_body(ops, &self.client.scope)?;
+            let verbs = present.iter().map(|present| if *present { "get" } else { "check-not-exists" });
+            let ops: Vec<_> = verbs.zip(keys).map(|(verb, key)| KvOp::new(verb, name(key))).collect();
             let before = self.last_index.get();
-            let reply = self.client.send(&Request::put("/v1/txn?consistent", body).repeatable()).await?;
-            let response: TxnReply = reply.json()?;
-            if reply.status == 200 {
-                return self.fetched(keys, &present, response, before);
+            let reply = self.read_in_txn(&ops, "consistent").await?;
+            if reply.is_committed {
+                return self.fetched(keys, &present, reply.into_items(), before);
             }
-            for refusal in response.errors.unwrap_or_default() {
-                match (
-                    operation_refused(&refusal.what),
-                    state_in_refusal(&refusal.what),
-                    present.get_mut(refusal.op_index),
-                ) {
-                    (Some(error), ..) if *error.kind() == ErrorKind::PermissionDenied => {
-                        return self.get_and_check(keys).await;
-                    }
-                    (Some(error), ..) => return Err(error),
-                    (None, Some(state), Some(present)) => *present = state != State::Absent,
+            for refusal in reply.errors {
+                if let Some(error) = operation_refused(&refusal.what) {
+                    return if error == ErrorKind::PermissionDenied {
+                        self.get_and_check(keys).await
+                    } else {
+                        Err(error)
+                    };
+                }
+                match (state_in_refusal(&refusal.what), present.get_mut(refusal.op_index)) {
+                    (Some(state), Some(present)) => *present = state != State::Absent,
                     _ => return Ok(None),
                 }
             }
@@ -337,8 +328,7 @@ impl Cluster {
         Ok(None)
     }
 
-    fn fetched(&self, keys: &[Key], present: &[bool], response: TxnReply, before: u64) -> Result<Option<Vec<Fetched>>> {
-        let items: Vec<Item> = response.results.unwrap_or_default().into_iter().map(|result| result.kv).collect();
+    fn fetched(&self, keys: &[Key], present: &[bool], items: Vec<Item>, before: u64) -> Result<Option<Vec<Fetched>>> {
         // Transactions return no index. The read reflects every write up to `before`, and up to the highest modify
         // index in its results.
         let index = items.iter().map(|item| item.modify_index).fold(before, u64::max);
@@ -355,16 +345,9 @@ impl Cluster {
                 return Err(Error::new(ErrorKind::PermissionDenied, "the token may not read the key"));
             }
             let entry = item.map(Item::entry);
-            match &entry {
-                Some(entry) => self.keys.note(entry),
-                None => self.keys.forget(key),
-            }
+            self.keys.note_read(key, entry.as_ref());
             Ok(Fetched { entry, revision: Revision::new(index) })
         });
         fetched.collect::<Result<_>>().map(Some)
     }
-}
-
-pub(crate) fn found<T: DeserializeOwned>(reply: &Reply) -> Result<Vec<T>> {
-    if reply.status == 404 { Ok(Vec::new()) } else { reply.json() }
 }

@@ -83,14 +83,17 @@ pub(crate) fn steps<'a>(
     }
     for (at, (op, expected)) in batch.ops.iter().zip(expectations).enumerate() {
         let mut forms = Forms { steps: &mut steps, key: name(key_of(op)?), at, expected, guard: guard_of(batch, op) };
+        if matches!(op, Op::Put { previous: true, .. }) && !matches!(expected.state, State::Unknown | State::Absent) {
+            forms.push(forms.verb("get"));
+        }
         match op {
-            Op::Put { value, lease: None, previous, .. } => forms.put(value, *previous),
-            Op::Put { value, lease: Some(lease), previous, .. } => forms.put_held(value, lease, *previous)?,
+            Op::Put { value, lease: None, .. } => forms.put(value),
+            Op::Put { value, lease: Some(lease), .. } => forms.put_held(value, lease)?,
             _ => forms.delete(matches!(op, Op::Delete { previous: true, .. })),
         }
     }
     if let Some((key, flags)) = marker {
-        let op = KvOp { verb: "set", key: key.into(), value: Some(Base64(b"")), flags: Some(flags), ..KvOp::default() };
+        let op = KvOp { value: Some(Base64(b"")), flags: Some(flags), ..KvOp::new("set", key) };
         steps.push(Step { op, role: Role::Marker });
     }
     Ok(steps)
@@ -114,11 +117,9 @@ fn in_the_write(batch: &Batch, expectations: &[Expected], guard: &Guard) -> bool
 fn check(guard: &Guard) -> KvOp<'_> {
     let key = name(guard.key());
     match guard {
-        Guard::Absent(_) => KvOp { verb: "check-not-exists", key, ..KvOp::default() },
-        Guard::Present(_) => KvOp { verb: "get", key, ..KvOp::default() },
-        Guard::Unchanged(_, revision) => {
-            KvOp { verb: "check-index", key, index: Some(revision.get()), ..KvOp::default() }
-        }
+        Guard::Absent(_) => KvOp::new("check-not-exists", key),
+        Guard::Present(_) => KvOp::new("get", key),
+        Guard::Unchanged(_, revision) => KvOp { index: Some(revision.get()), ..KvOp::new("check-index", key) },
     }
 }
 
@@ -136,17 +137,11 @@ impl<'a> Forms<'a, '_> {
     }
 
     fn verb(&self, verb: &'static str) -> KvOp<'a> {
-        KvOp { verb, key: self.key.clone(), ..KvOp::default() }
+        KvOp::new(verb, self.key.clone())
     }
 
     fn write(&self, verb: &'static str, value: &'a [u8]) -> KvOp<'a> {
         KvOp { value: Some(Base64(value)), flags: Some(self.expected.flags), ..self.verb(verb) }
-    }
-
-    fn previous(&mut self, wanted: bool) {
-        if wanted {
-            self.push(self.verb("get"));
-        }
     }
 
     fn check_session(&mut self, session: &'a str) {
@@ -155,7 +150,13 @@ impl<'a> Forms<'a, '_> {
         }
     }
 
-    fn put(&mut self, value: &'a [u8], previous: bool) {
+    fn check_absent(&mut self) {
+        if !matches!(self.guard, Some(Guard::Absent(_))) {
+            self.push(self.verb("check-not-exists"));
+        }
+    }
+
+    fn put(&mut self, value: &'a [u8]) {
         match &self.expected.state {
             State::Unknown | State::Absent => {
                 let role =
@@ -163,7 +164,6 @@ impl<'a> Forms<'a, '_> {
                 self.steps.push(Step { op: KvOp { index: Some(0), ..self.write("cas", value) }, role });
             }
             State::Free => {
-                self.previous(previous);
                 self.check_session("");
                 match self.guard {
                     Some(Guard::Unchanged(_, revision)) => {
@@ -173,37 +173,22 @@ impl<'a> Forms<'a, '_> {
                     _ => self.push(self.write("set", value)),
                 }
             }
-            State::Held(session) => {
-                self.previous(previous);
-                self.push(KvOp { session: Some(session), ..self.write("unlock", value) });
-            }
+            State::Held(session) => self.push(KvOp { session: Some(session), ..self.write("unlock", value) }),
             State::Theirs(session) => {
-                self.previous(previous);
                 self.check_session(session);
                 self.push(self.write("set", value));
             }
         }
     }
 
-    fn put_held(&mut self, value: &'a [u8], lease: &'a LeaseId, previous: bool) -> Result<()> {
+    fn put_held(&mut self, value: &'a [u8], lease: &'a LeaseId) -> Result<()> {
         let ours = sessions::session(lease)?;
         match &self.expected.state {
             State::Unknown => {}
-            State::Absent => {
-                if !matches!(self.guard, Some(Guard::Absent(_))) {
-                    self.push(self.verb("check-not-exists"));
-                }
-            }
-            State::Free => {
-                self.previous(previous);
-                self.check_session("");
-            }
-            State::Held(session) if **session == *ours => {
-                self.previous(previous);
-                self.check_session(session);
-            }
+            State::Absent => self.check_absent(),
+            State::Free => self.check_session(""),
+            State::Held(session) if **session == *ours => self.check_session(session),
             State::Held(session) | State::Theirs(session) => {
-                self.previous(previous);
                 self.push(KvOp { session: Some(session), ..self.write("unlock", b"") });
             }
         }
@@ -213,10 +198,7 @@ impl<'a> Forms<'a, '_> {
 
     fn delete(&mut self, previous: bool) {
         if self.expected.state == State::Absent {
-            if !matches!(self.guard, Some(Guard::Absent(_))) {
-                self.push(self.verb("check-not-exists"));
-            }
-            return;
+            return self.check_absent();
         }
         // The `get` detects an absent key, which `delete` would silently accept.
         if previous || !matches!(self.guard, Some(Guard::Unchanged(..))) {

@@ -44,8 +44,7 @@ pub(crate) fn encoded(key: &str) -> String {
 /// empty, `.` and `..` segments (both measured on 1.8.7). Such keys are read with `/v1/txn`; such prefixes are
 /// shortened.
 pub(crate) fn plain_part(text: &str) -> &str {
-    let end = text.char_indices().find(|(_, char)| !is_plain_char(*char)).map_or(text.len(), |(at, _)| at);
-    let plain = text.get(..end).unwrap_or_default();
+    let plain = text.split(|char| !is_plain_char(char)).next().unwrap_or_default();
     let mut at = 0;
     for segment in plain.split('/') {
         if matches!(segment, "." | "..") || (segment.is_empty() && at < plain.len()) {
@@ -105,10 +104,7 @@ fn is_plain_char(char: char) -> bool {
 
 /// Returns the longest common prefix of all keys in a range, up to the first bytes that are not UTF-8.
 pub(crate) fn common_prefix(range: &KeyRange) -> &str {
-    let prefix = kvdb_net::common_prefix(range);
-    std::str::from_utf8(prefix).unwrap_or_else(|cut| {
-        prefix.get(..cut.valid_up_to()).and_then(|valid| std::str::from_utf8(valid).ok()).unwrap_or_default()
-    })
+    kvdb_net::common_prefix(range).utf8_chunks().next().map_or("", |chunk| chunk.valid())
 }
 
 #[cfg(test)]

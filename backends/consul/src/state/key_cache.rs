@@ -47,6 +47,14 @@ impl KeyCache {
         generations.young.insert(key, CachedKey { modified: entry.modified, holder });
     }
 
+    /// Records the result of reading `key`.
+    pub(crate) fn note_read(&self, key: &Key, entry: Option<&Entry>) {
+        match entry {
+            Some(entry) => self.note(entry),
+            None => self.forget(key),
+        }
+    }
+
     pub(crate) fn forget(&self, key: &Key) {
         let mut generations = self.0.lock();
         generations.young.remove(key);

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use kvdb_core::Result;
 use kvdb_core::backend::Gate;
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::connection::Client;
@@ -35,18 +36,21 @@ pub(crate) struct Cluster {
     /// Permits for blocking queries that serve one watch.
     pub(crate) own_queries: Arc<Semaphore>,
     pub(crate) queries: waiters::SharedQueries,
+    pub(crate) sightings: sightings::Sightings,
     pub(crate) returned: returned::Returned,
     pub(crate) acls: Acls,
-    pub(crate) wait: Duration,
-    /// The most bytes that a watch reads per second; 0 means no limit.
-    pub(crate) watch_rate: u32,
     pub(crate) bounds: ttl_bounds::Bounds,
-    pub(crate) node: sessions::SessionNode,
+    pub(crate) node: Mutex<sessions::Node>,
     /// The longest lock delay that this handle asks for.
     pub(crate) lock_delay: Duration,
 }
 
 impl Cluster {
+    /// Returns how long the agent holds a blocking query.
+    pub(crate) fn wait(&self) -> Duration {
+        self.client.config.watch_wait
+    }
+
     /// Runs a blocking query until it ends or the handle is closed, even if the caller is cancelled. The agent counts the
     /// connection until the query ends, even if the client closes it (measured on 1.8.7), so the permit must be held that long.
     pub(crate) async fn to_its_end<T: Send + 'static, F: Future<Output = Result<T>> + Send + 'static>(

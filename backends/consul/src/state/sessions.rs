@@ -66,34 +66,20 @@ pub(crate) enum Node {
 }
 
 impl Node {
+    pub(crate) fn first(config: &ConsulConfig) -> Self {
+        match config.session_node.as_deref() {
+            None => Self::Agentless,
+            Some("") => Self::Agent,
+            Some(name) => Self::Named(name.to_owned()),
+        }
+    }
+
     pub(crate) fn name(&self) -> Option<&str> {
         match self {
             Self::Named(name) | Self::Server(name) => Some(name),
             Self::Agentless => Some(AGENTLESS),
             Self::Agent => None,
         }
-    }
-}
-
-#[derive(Debug)]
-pub(crate) struct SessionNode {
-    node: Mutex<Node>,
-    /// The datacenter that the user has set, which may not be the agent's.
-    pub(crate) datacenter: Option<String>,
-}
-
-impl SessionNode {
-    pub(crate) fn new(config: &ConsulConfig) -> Self {
-        let node = match config.session_node.as_deref() {
-            None => Node::Agentless,
-            Some("") => Node::Agent,
-            Some(name) => Node::Named(name.to_owned()),
-        };
-        Self { node: Mutex::new(node), datacenter: config.datacenter.clone() }
-    }
-
-    pub(crate) fn lock(&self) -> MutexGuard<'_, Node> {
-        self.node.lock()
     }
 }
 

@@ -10,7 +10,6 @@ use serde_json::Value;
 use crate::config::{BOUNDS, ConsulConfig};
 use crate::connection::{Client, Request};
 use crate::protocol::duration;
-use crate::protocol::sizes::Sizes;
 
 /// The TTL bounds as known to a handle.
 ///
@@ -30,8 +29,8 @@ impl Bounds {
         Self { known: Mutex::new(known), promised: known.unwrap_or(BOUNDS).0 }
     }
 
-    pub(crate) fn limits(&self, sizes: &Sizes) -> Limits {
-        let limits = ConsulConfig::limits(*self.known.lock(), sizes);
+    pub(crate) fn limits(&self, config: &ConsulConfig) -> Limits {
+        let limits = config.limits(*self.known.lock());
         Limits { ttl_min: limits.ttl_min.min(self.promised), ..limits }
     }
 
@@ -58,7 +57,7 @@ impl Bounds {
 
 /// Reads the bounds from the agent's configuration, if the agent is a server in the target datacenter and ACLs allow
 /// access by default.
-pub(crate) async fn read(client: &Client, datacenter: Option<&str>) -> Option<(Duration, Duration)> {
+pub(crate) async fn read(client: &Client) -> Option<(Duration, Duration)> {
     let get = async |path: &str| client.send(&Request::get(path)).await;
     let allowed = match get("/v1/status/leader").await.ok()?.allows_by_default {
         Some(allowed) => allowed,
@@ -70,6 +69,7 @@ pub(crate) async fn read(client: &Client, datacenter: Option<&str>) -> Option<(D
     }
     let agent: Value = get("/v1/agent/self").await.ok()?.json().ok()?;
     let own = agent.pointer("/Config/Datacenter")?.as_str()?;
+    let datacenter = client.config.datacenter.as_deref();
     let decides = agent.pointer("/Config/Server")?.as_bool()? && datacenter.is_none_or(|name| name == own);
     let min = duration::parse(agent.pointer("/DebugConfig/SessionTTLMin")?.as_str()?)?;
     decides.then_some(if min.is_zero() { BOUNDS } else { (min, BOUNDS.1) })

@@ -10,7 +10,6 @@ use tokio::sync::{Notify, Semaphore};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::connection::budget::SHARED_QUERIES;
-use crate::state::sightings::Sightings;
 
 /// The shared queries of a handle, and the watches that wait for them.
 #[derive(Debug)]
@@ -19,7 +18,6 @@ pub(crate) struct SharedQueries {
     pub(crate) permits: Arc<Semaphore>,
     /// Set if the token may not list a common prefix (`acl.enable_key_list_policy`). The watches then poll instead.
     pub(crate) denied: AtomicBool,
-    pub(crate) sightings: Sightings,
 }
 
 #[derive(Debug, Default)]
@@ -53,23 +51,9 @@ impl Waiter {
     }
 }
 
-/// Removes a waiter when it is dropped.
-pub(crate) struct Place<'a>(pub(crate) &'a SharedQueries, pub(crate) (String, u64));
-
-impl Drop for Place<'_> {
-    fn drop(&mut self) {
-        self.0.state().waiters.remove(&self.1);
-    }
-}
-
 impl SharedQueries {
     pub(crate) fn new() -> Self {
-        Self {
-            state: Mutex::default(),
-            permits: Arc::new(Semaphore::new(SHARED_QUERIES)),
-            denied: false.into(),
-            sightings: Sightings::default(),
-        }
+        Self { state: Mutex::default(), permits: Arc::new(Semaphore::new(SHARED_QUERIES)), denied: false.into() }
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, State> {

@@ -5,7 +5,6 @@ mod names;
 mod shared_query;
 mod tombstones;
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
@@ -73,7 +72,7 @@ pub(crate) async fn open(cluster: &Arc<Cluster>, spec: &WatchSpec) -> Result<Fee
         bytes: present.bytes,
         spent: AtomicUsize::new(0),
         known,
-        inbox: cluster.queries.sightings.subscribe(&spec.range, position),
+        inbox: cluster.sightings.subscribe(&spec.range, position),
         closed,
         ready: Instant::now(),
         caught_up: spec.after.map(|_| position),
@@ -124,7 +123,7 @@ struct Follower {
 
 impl Drop for Follower {
     fn drop(&mut self) {
-        self.cluster.queries.sightings.unsubscribe(&self.range, &self.inbox);
+        self.cluster.sightings.unsubscribe(&self.range, &self.inbox);
     }
 }
 
@@ -148,7 +147,7 @@ impl Source for Follower {
                     }
                 }
                 reply = self.ask_and_check() => reply,
-                never = self.report_silence(), if self.seen.is_none() => match never {},
+                never = self.report_silence(), if self.seen.is_none() => never,
             };
             self.cluster.gate.note(Instant::now(), &reply);
             self.seen = reply.as_ref().ok().map(|(snapshot, _)| snapshot.revision);
@@ -160,7 +159,7 @@ impl Source for Follower {
                     self.ready = Instant::now() + self.cluster.time_for(snapshot.bytes);
                     // When an operator restores the store, Consul ends the query early with the old state (seen with
                     // 1.8.7). Read again without blocking, or the next query would wait for an index far in the future.
-                    let woken = held && snapshot.index == self.index && asked.elapsed() < self.cluster.wait;
+                    let woken = held && snapshot.index == self.index && asked.elapsed() < self.cluster.wait();
                     self.last = snapshot.index.max(1);
                     self.index = if woken { 0 } else { self.last };
                     if let Some(changes) = self.changes_to(snapshot) {
@@ -177,7 +176,7 @@ impl Source for Follower {
 
 impl Follower {
     /// Reports an outage if the read after a failure is slow, because that read can take a minute to fail.
-    async fn report_silence(&self) -> Infallible {
+    async fn report_silence(&self) -> ! {
         const LATE: Duration = Duration::from_secs(1);
         let began = Instant::now().max(self.ready);
         tokio::time::sleep_until(began + LATE).await;
@@ -261,7 +260,7 @@ impl Follower {
                         return read().await;
                     }
                     let range = self.range.clone();
-                    let hold = Hold { index: self.index, wait: cluster.wait };
+                    let hold = Hold { index: self.index, wait: cluster.wait() };
                     let query = |cluster: Arc<Cluster>| async move {
                         cluster.snapshot(&range, "consistent", Some(&hold)).await
                     };

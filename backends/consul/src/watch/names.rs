@@ -49,12 +49,12 @@ impl Cluster {
     ) -> Result<Option<Listed>> {
         let prefix = prefix.to_owned();
         let separator = separator.to_owned();
-        let hold = Hold { index, wait: self.wait };
+        let hold = Hold { index, wait: self.wait() };
         let query = |cluster: Arc<Self>| async move { cluster.list_up_to(&prefix, &separator, Some(&hold)).await };
         let asked = Instant::now();
         let next = self.to_its_end(permit, query).await?;
         self.gate.note(Instant::now(), &Ok(()));
-        Ok(Some(next).filter(|next| next.index != index || asked.elapsed() >= self.wait))
+        Ok(Some(next).filter(|next| next.index != index || asked.elapsed() >= self.wait()))
     }
 
     /// Waits until the list of `prefix` differs from `last`. Returns `None` if the store may have been restored.

@@ -6,6 +6,7 @@
 //!
 //! [1]: https://github.com/hashicorp/consul/blob/06d59c03b93ef362104ea5cd3477fc1c780f9ce0/agent/consul/kvs_endpoint.go
 
+use std::mem::DropGuard;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -20,7 +21,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::connection::budget::SHARED_QUERIES;
 use crate::state::Cluster;
-use crate::state::waiters::{Place, Query, State, Waiter};
+use crate::state::waiters::{Query, State, Waiter};
 use crate::watch::names::Listed;
 
 /// The maximum number of shared prefixes. One connection is reserved for a query whose prefix was just replaced.
@@ -48,7 +49,7 @@ impl Cluster {
                 self.cover(&mut state, prefix);
                 Duration::MAX
             };
-            (Place(&self.queries, id), limit)
+            (DropGuard::new(id, |id| drop(self.queries.state().waiters.remove(&id))), limit)
         };
         let _ = timeout(limit, waiter.woken.notified()).await;
     }
@@ -113,7 +114,7 @@ impl Cluster {
                     next = &mut query => break next?,
                     () = &mut emptied => break None,
                     () = joined.notified() => self.search(prefix, last).await?,
-                    () = sleep(self.wait) => self.queries.end_if_unused(prefix),
+                    () = sleep(self.wait()) => self.queries.end_if_unused(prefix),
                 }
             };
             let Some(next) = next.filter(|next| next.index >= last.index) else { return Ok(()) };

@@ -26,7 +26,7 @@ impl Cluster {
                 continue;
             }
             let names = self.read_prefix(&witness, "keys&separator=/", None).await;
-            match names.and_then(|reply| crate::keys::read::found::<String>(&reply)).map(|mut names| names.pop()) {
+            match names.and_then(|reply| reply.list::<String>()).map(|mut names| names.pop()) {
                 Ok(Some(name)) => witness = name,
                 Ok(None) => return,
                 Err(error) if error.retry() == Retry::Safe => {}

@@ -5,8 +5,8 @@ use std::ops::RangeInclusive;
 use kvdb_core::Result;
 use kvdb_net::invalid;
 
-/// The default of `limits.txn_max_req_len` and of `limits.kv_max_value_size`.
-pub(crate) const DEFAULT_BYTES: usize = 512 << 10;
+use crate::config::ConsulConfig;
+use crate::protocol::DEFAULT_BYTES;
 
 /// The maximum number of operations per transaction up to Consul 1.13. Later versions allow 128.
 pub(crate) const DEFAULT_OPS: usize = 64;
@@ -16,29 +16,16 @@ const OP_ROOM: usize = 512;
 
 pub(crate) const KEY_BYTES: usize = 2 << 10;
 
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Sizes {
-    pub(crate) max_request_bytes: Option<usize>,
-    pub(crate) max_value_bytes: usize,
-    pub(crate) max_txn_ops: usize,
-}
-
-impl Default for Sizes {
-    fn default() -> Self {
-        Self { max_request_bytes: None, max_value_bytes: DEFAULT_BYTES, max_txn_ops: DEFAULT_OPS }
-    }
-}
-
-impl Sizes {
+impl ConsulConfig {
     /// Rejects limits that are too small for a lock's writes, or that no agent can have.
-    pub(crate) fn checked(self) -> Result<Self> {
+    pub(crate) fn check_sizes(&self) -> Result<()> {
         let within = |name: &str, value: usize, range: RangeInclusive<usize>| match range.contains(&value) {
             true => Ok(()),
             false => Err(invalid(format!("`{name}` is from {} to {}", range.start(), range.end()))),
         };
         within("max_value_bytes", self.max_value_bytes, 4 << 10..=1 << 30)?;
         within("max_request_bytes", self.request_bytes(), 128 << 10..=1 << 30)?;
-        within("max_txn_ops", self.max_txn_ops, DEFAULT_OPS..=2 * DEFAULT_OPS).map(|()| self)
+        within("max_txn_ops", self.max_txn_ops, DEFAULT_OPS..=2 * DEFAULT_OPS)
     }
 
     /// Returns the maximum size of a transaction's body. Raising the value limit [raises this one, too][1].
