@@ -8,7 +8,7 @@ use kvdb_net::Call;
 use serde::Deserialize;
 use tokio::time::timeout;
 
-use crate::connection::{Client, Request};
+use crate::connection::{ApiRequest, Client};
 use crate::error::silent;
 use crate::protocol::origin::HEALTH;
 
@@ -79,7 +79,8 @@ pub(crate) async fn admin(client: &Client, request: &AdminRequest) -> Result<Adm
 }
 
 async fn members(client: &Client) -> Result<BTreeMap<u64, MemberInfo>> {
-    let (raft, gossip) = (Request::get("/v1/operator/raft/configuration?stale"), Request::get("/v1/agent/members"));
+    let (raft, gossip) =
+        (ApiRequest::get("/v1/operator/raft/configuration?stale"), ApiRequest::get("/v1/agent/members"));
     let (raft, gossip) =
         futures_util::future::try_join(client.send(&raft), client.send(&gossip)).await.map_err(with_rights)?;
     let raft: Configuration = raft.json()?;
@@ -105,7 +106,7 @@ async fn members(client: &Client) -> Result<BTreeMap<u64, MemberInfo>> {
 
 async fn report(client: &Client) -> Result<Vec<Reported>> {
     loop {
-        match client.send(&Request::get(HEALTH)).await?.json::<Report>()?.servers {
+        match client.send(&ApiRequest::get(HEALTH)).await?.json::<Report>()?.servers {
             Some(servers) if !servers.is_empty() => return Ok(servers),
             _ => tokio::time::sleep(Duration::from_millis(200)).await,
         }
@@ -162,7 +163,7 @@ pub(crate) async fn version(client: &Client, limit: Duration) -> Result<String> 
     struct Config {
         version: String,
     }
-    let request = Request::get("/v1/agent/self");
+    let request = ApiRequest::get("/v1/agent/self");
     let timed_out = |_| client.unanswered_name().unwrap_or_else(|| silent(Call::Read, limit));
     let reply = timeout(limit, client.send(&request)).await.map_err(timed_out)??;
     let agent: Itself = reply.json()?;

@@ -7,7 +7,7 @@ use serde_json::json;
 
 use crate::config::LONGEST;
 use crate::config::scope::REGISTER;
-use crate::connection::Request;
+use crate::connection::ApiRequest;
 use crate::connection::api::{NewSession, Session};
 use crate::error::{NEEDS_SERVER, NO_NODE, has_text, is_forbidden, is_from_gateway, lease_gone};
 use crate::protocol::duration;
@@ -74,7 +74,7 @@ impl Cluster {
                     "Address": "127.0.0.1",
                     "SkipNodeUpdate": true,
                 });
-                match self.client.send(&Request::put(REGISTER, node.to_string()).repeatable()).await {
+                match self.client.send(&ApiRequest::put(REGISTER, node.to_string()).repeatable()).await {
                     Ok(_) => self.create_on(Some(AGENTLESS), ttl, lock_delay).await.map(Some),
                     Err(error) if is_from_gateway(&error) && !is_forbidden(&error) => Ok(None),
                     Err(error) => Err(error),
@@ -87,7 +87,7 @@ impl Cluster {
     /// Returns the node of a server of the datacenter, if the token may see one.
     async fn healthy_server(&self) -> Result<Option<String>> {
         let servers: serde_json::Value =
-            self.client.send(&Request::get("/v1/health/service/consul?passing")).await?.json()?;
+            self.client.send(&ApiRequest::get("/v1/health/service/consul?passing")).await?.json()?;
         Ok(servers.pointer("/0/Node/Node").and_then(|node| node.as_str()).map(str::to_owned))
     }
 
@@ -97,7 +97,7 @@ impl Cluster {
         let session = NewSession { name: NAME, ttl, behavior: "delete", lock_delay, node, node_checks: [] };
         let body = serde_json::to_vec(&session)
             .map_err(|source| Error::new(ErrorKind::Internal, "a session has no JSON form").with_source(source))?;
-        match self.client.send(&Request::put("/v1/session/create", body)).await {
+        match self.client.send(&ApiRequest::put("/v1/session/create", body)).await {
             // If the handle has created a session before, one of its endpoints leads to a server at times.
             Err(error) if has_text(&error, NEEDS_SERVER) && self.sessions.lock().is_empty() => {
                 Err(Error::new(ErrorKind::Unsupported(Capabilities::LEASES), error.message().to_owned())
@@ -109,7 +109,7 @@ impl Cluster {
 
     pub(crate) async fn keep_alive(&self, lease: &LeaseId) -> Result<Duration> {
         let id = session(lease)?;
-        let reply = self.client.send(&Request::put(format!("/v1/session/renew/{id}"), "").keep_alive()).await?;
+        let reply = self.client.send(&ApiRequest::put(format!("/v1/session/renew/{id}"), "").keep_alive()).await?;
         let sessions: Vec<Session> = reply.list()?;
         let Some(session) = sessions.first() else { return Err(self.explain_missing(id).await) };
         // Another program's session may have no TTL. It never expires, so this returns the longest TTL.
@@ -151,6 +151,6 @@ impl Cluster {
         if !sessions.iter().any(|session| session.id == id) {
             return Err(lease_gone());
         }
-        self.client.send(&Request::put(format!("/v1/session/destroy/{id}"), "")).await.map(drop)
+        self.client.send(&ApiRequest::put(format!("/v1/session/destroy/{id}"), "")).await.map(drop)
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use kvdb_core::{ErrorKind, Key, Result};
 
 use crate::connection::api::KvOp;
-use crate::connection::{Client, Request};
+use crate::connection::{ApiRequest, Client};
 use crate::error::operation_refused;
 use crate::keys::commit::{encode, unknown_refusal};
 use crate::protocol::key_path::name;
@@ -19,16 +19,16 @@ const NO_SESSION: &str = "00000000-0000-0000-0000-000000000000";
 
 /// Returns whether a key's lock delay is still in effect. Does not modify the key.
 pub(crate) async fn is_delayed(client: &Client, key: &Key) -> Result<bool> {
-    // Probe twice. A new leader may not have applied the session's end until the first probe has gone through its log.
-    Ok(probe(client, key).await? || probe(client, key).await?)
+    // Try twice. A new leader may not have applied the session's end until the first attempt has gone through its log.
+    Ok(try_lock(client, key).await? || try_lock(client, key).await?)
 }
 
 /// Tries to lock a key with a nonexistent session. The leader [checks the delay first][1], before it appends to its log.
 ///
 /// [1]: https://github.com/hashicorp/consul/blob/06d59c03b93ef362104ea5cd3477fc1c780f9ce0/agent/consul/kvs_endpoint.go
-async fn probe(client: &Client, key: &Key) -> Result<bool> {
+async fn try_lock(client: &Client, key: &Key) -> Result<bool> {
     let op = KvOp { session: Some(NO_SESSION), ..KvOp::new("lock", name(key)) };
-    let request = Request::put("/v1/txn", encode(client, &[op])?).repeatable();
+    let request = ApiRequest::put("/v1/txn", encode(client, &[op])?).repeatable();
     let reply = client.send(&request).await?.txn()?;
     let what = reply.errors.first().map_or("no reason", |refusal| &refusal.what);
     match operation_refused(what) {

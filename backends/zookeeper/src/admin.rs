@@ -155,7 +155,7 @@ async fn locate(settings: &Settings, servers: &mut [Server], within: Duration) {
 
 /// Returns the low byte of a server's id, taken from the high byte of a session id. `srvr` does not report the id.
 async fn server_id(settings: &Settings, endpoint: &Endpoint, limit: Duration) -> Option<u64> {
-    let link = timeout(limit, settings.dialer.probe(&endpoint.clone().into(), limit, limit)).await.ok()?.ok()?;
+    let link = timeout(limit, settings.dialer.open_link(&endpoint.clone().into(), limit, limit)).await.ok()?.ok()?;
     let id = link.greeting.id.cast_unsigned() >> 56;
     link.close().await;
     Some(id)

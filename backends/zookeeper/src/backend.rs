@@ -103,7 +103,7 @@ impl ZooKeeperBackend {
     async fn start(settings: Settings) -> Result<Self> {
         let ensemble = Arc::new(Ensemble::new(settings));
         let settings = &ensemble.sessions.settings;
-        let asking = join3(ensemble.probe_bounds(), status::status(settings), ensemble.sessions.client());
+        let asking = join3(ensemble.refresh_bounds(), status::status(settings), ensemble.sessions.client());
         let status = tokio::select! {
             biased;
             (bounds, status, session) = asking => {

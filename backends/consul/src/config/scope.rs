@@ -1,7 +1,7 @@
 //! The namespace and the admin partition of Consul Enterprise.
 //!
 //! A transaction takes them [from each operation][1], not from its URL. An agent without namespace support ignores them
-//! and writes to the default namespace (measured on 1.8.7), so the client probes each agent for support first.
+//! and writes to the default namespace (measured on 1.8.7), so the client first checks that each agent supports them.
 //!
 //! [1]: https://github.com/hashicorp/consul/blob/057ff9d91b8fe2a715d2a081fbf9f1b1eff5a0ac/agent/txn_endpoint.go
 
@@ -25,7 +25,7 @@ pub(crate) struct Scope {
 }
 
 /// A request for the definition of a namespace or partition.
-pub(crate) struct Probe<'a> {
+pub(crate) struct Definition<'a> {
     option: &'static str,
     name: &'a str,
     pub(crate) path: String,
@@ -60,19 +60,19 @@ impl Scope {
         self.options().filter(move |_| applies).map(parameter)
     }
 
-    pub(crate) fn probes(&self) -> Vec<Probe<'_>> {
-        let probe = |(option, name)| {
+    pub(crate) fn definitions(&self) -> Vec<Definition<'_>> {
+        let definition = |(option, name)| {
             let path = match option == "namespace" && !self.partition.is_empty() {
                 true => format!("/v1/namespace/{name}?partition={}", self.partition),
                 false => format!("/v1/{option}/{name}"),
             };
-            Probe { option, name, path }
+            Definition { option, name, path }
         };
-        self.options().map(probe).collect()
+        self.options().map(definition).collect()
     }
 }
 
-impl Probe<'_> {
+impl Definition<'_> {
     /// Returns an error unless the reply proves that the agent has the feature.
     pub(crate) fn check(&self, reply: Result<Option<serde_json::Value>>) -> Result<()> {
         match reply {

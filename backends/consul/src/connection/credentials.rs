@@ -6,7 +6,7 @@ use kvdb_core::{Error, ErrorKind, Result, Secret};
 use kvdb_net::Call;
 
 use crate::connection::api::TxnReply;
-use crate::connection::{Client, Reply, Request};
+use crate::connection::{ApiRequest, Client, Reply};
 use crate::error::{NO_PATH, datacenter_lost, has_text, is_challenged, is_rerouted, operation_refused};
 
 impl Client {
@@ -15,7 +15,7 @@ impl Client {
     }
 
     /// Sends a request. If the token or password is rejected and its file now has a different one, retries once with that.
-    pub(crate) async fn send(&self, request: &Request) -> Result<Reply> {
+    pub(crate) async fn send(&self, request: &ApiRequest) -> Result<Reply> {
         let (mut reloaded, mut renewed) = (false, false);
         loop {
             let token = self.token.current();

@@ -43,8 +43,8 @@ pub(super) struct Dialer {
 pub(super) enum Purpose {
     /// The lookup is abandoned at the call's deadline, or if another host is more promising.
     Call,
-    /// The lookup runs to its end, so that even calls with a short timeout eventually find a connection.
-    Probe,
+    /// A probe or a survey. The lookup runs to its end, so that even calls with a short timeout eventually find a connection.
+    Background,
 }
 
 impl Dialer {

@@ -87,6 +87,6 @@ async fn peers_of(agent: Arc<Agent>, headers: HeaderMap) -> Option<Peers> {
 
 async fn read<T: DeserializeOwned>(agent: &Agent, path: &str, headers: &HeaderMap) -> Option<T> {
     let request = agent.connections.client(Lane::Requests).get(agent.url(path)).headers(headers.clone());
-    let reply = Dialer::new(Purpose::Probe).send(request).await.ok()?.error_for_status().ok()?;
+    let reply = Dialer::new(Purpose::Background).send(request).await.ok()?.error_for_status().ok()?;
     serde_json::from_slice(&reply.bytes().await.ok()?).ok()
 }

@@ -40,7 +40,7 @@ use crate::connection::host::Slot;
 use crate::connection::identity::Peers;
 use crate::connection::outcome::Outcome;
 use crate::connection::request::receive;
-pub(crate) use crate::connection::request::{Reply, Request};
+pub(crate) use crate::connection::request::{ApiRequest, Reply};
 use crate::connection::route::LEADER;
 use crate::error::{challenged, dead_connection, has_new_addresses, interrupted, queued, rerouted, silent, unanswered};
 use crate::protocol::key_path::Paths;
@@ -150,7 +150,7 @@ impl Client {
 
     /// Sends a request to the current agent. If that fails and definitely wrote nothing, tries the other agents in
     /// turn. A late read stays open while the next agent is tried, because the servers may only be slow.
-    async fn send_with(&self, request: &Request, token: &Secret, login: Option<&(&User, Secret)>) -> Result<Reply> {
+    async fn send_with(&self, request: &ApiRequest, token: &Secret, login: Option<&(&User, Secret)>) -> Result<Reply> {
         let headers = self.headers(token, login)?;
         let agents = &self.agents();
         let headers = &headers;
@@ -168,7 +168,7 @@ impl Client {
             let ended = tokio::select! {
                 biased;
                 ended = open.next() => ended,
-                // Hedge only plain reads. The scope probe before a write can also signal `late`.
+                // Hedge only plain reads. The check of the scope before a write can also signal `late`.
                 () = late.notified(), if request.call == Call::Read && request.hold.is_none() => continue,
             };
             let Some((result, candidate)) = ended else { break };
@@ -241,7 +241,7 @@ impl Client {
         &self,
         agent: &Arc<Agent>,
         next: Option<Arc<Agent>>,
-        request: &Request,
+        request: &ApiRequest,
         agents: &Arc<Pool<Agent>>,
         headers: &HeaderMap,
         late: &Arc<Notify>,
@@ -252,10 +252,10 @@ impl Client {
             return Some(Err(error));
         }
         if self.scope.applies_to(&request.path) && !agent.knows_scope.load(Relaxed) {
-            for probe in self.scope.probes() {
-                let get = Request::get(probe.path.clone());
+            for definition in self.scope.definitions() {
+                let get = ApiRequest::get(definition.path.clone());
                 let reply = Box::pin(self.ask(agent, next.clone(), &get, agents, headers, late)).await?;
-                if let Err(error) = probe.check(reply.map(|reply| reply.json().ok())) {
+                if let Err(error) = definition.check(reply.map(|reply| reply.json().ok())) {
                     return Some(Err(error));
                 }
             }
@@ -270,7 +270,7 @@ impl Client {
         &self,
         agent: &Arc<Agent>,
         next: Option<Arc<Agent>>,
-        request: &Request,
+        request: &ApiRequest,
         agents: &Arc<Pool<Agent>>,
         headers: &HeaderMap,
         late: &Arc<Notify>,
@@ -278,7 +278,7 @@ impl Client {
         if let Some(error) = self.unresolved(agent) {
             return Some(Err(error));
         }
-        let Request { call, hold, keep_alive, .. } = *request;
+        let ApiRequest { call, hold, keep_alive, .. } = *request;
         let (method, url, body) = (request.method.clone(), agent.url(&request.path), request.body.clone());
         let lane = if hold.is_some() { Lane::WatchProbes } else { Lane::Requests };
         let limit = hold.map_or(self.reply_timeout, |hold| hold + hold / 2);
@@ -344,7 +344,7 @@ mod tests {
         let endpoint = format!("http://{}", silent.local_addr().unwrap());
         let mut client = Client::new(&ConsulConfig::default(), &[endpoint]).unwrap();
         client.reply_timeout = Duration::from_millis(50);
-        for (request, retry) in [(Request::get("/"), Retry::Safe), (Request::put("/", ""), Retry::Ambiguous)] {
+        for (request, retry) in [(ApiRequest::get("/"), Retry::Safe), (ApiRequest::put("/", ""), Retry::Ambiguous)] {
             let reply = timeout(Duration::from_secs(30), client.send(&request)).await;
             assert_eq!(reply.expect("it ends").unwrap_err().retry(), retry);
         }

@@ -3,7 +3,7 @@
 use kvdb_core::{Error, ErrorKind, Result, Retry};
 
 use crate::connection::route::LEADER;
-use crate::connection::{Reply, Request};
+use crate::connection::{ApiRequest, Reply};
 use crate::error::{NEEDS_SERVER, has_text, is_rerouted};
 
 /// How an attempt at one agent has ended.
@@ -32,7 +32,7 @@ pub(super) enum Outcome {
 impl Outcome {
     /// Classifies a result. `has_next_agent` is whether any agent is left that hasn't been asked.
     pub(super) fn of(
-        request: &Request,
+        request: &ApiRequest,
         result: Result<Reply>,
         has_new_agents: impl FnOnce() -> bool,
         has_next_agent: bool,

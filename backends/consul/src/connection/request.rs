@@ -18,7 +18,7 @@ const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A request that can be sent to any agent.
 #[derive(Debug)]
-pub(crate) struct Request {
+pub(crate) struct ApiRequest {
     pub(super) method: Method,
     /// Path and query.
     pub(super) path: String,
@@ -29,7 +29,7 @@ pub(crate) struct Request {
     pub(super) keep_alive: bool,
 }
 
-impl Request {
+impl ApiRequest {
     pub(crate) fn get(path: impl Into<String>) -> Self {
         Self {
             method: Method::GET,

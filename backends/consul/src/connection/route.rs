@@ -32,13 +32,13 @@ const SLOW_PROBES: usize = 6;
 
 /// Tracks which leader an agent forwards to.
 pub(crate) struct Route {
-    state: Mutex<State>,
+    history: Mutex<ProbeHistory>,
     changed: Notify,
     slow_probes: Semaphore,
 }
 
 #[derive(Default)]
-struct State {
+struct ProbeHistory {
     leader: Option<String>,
     /// The number of consecutive probes that found no leader.
     misses: u8,
@@ -48,20 +48,20 @@ struct State {
 
 impl Route {
     pub(crate) fn new() -> Self {
-        Self { state: Mutex::default(), changed: Notify::new(), slow_probes: Semaphore::new(SLOW_PROBES) }
+        Self { history: Mutex::default(), changed: Notify::new(), slow_probes: Semaphore::new(SLOW_PROBES) }
     }
 
     pub(crate) fn leads_to(&self, leader: String) {
-        let mut state = self.state.lock();
-        if state.misses >= MISSES || state.leader.as_ref() != Some(&leader) {
+        let mut history = self.history.lock();
+        if history.misses >= MISSES || history.leader.as_ref() != Some(&leader) {
             self.changed.notify_waiters();
         }
-        (state.leader, state.misses) = (Some(leader), 0);
+        (history.leader, history.misses) = (Some(leader), 0);
     }
 
     fn missed(&self) {
-        let mut state = self.state.lock();
-        state.misses = state.misses.saturating_add(1);
+        let mut history = self.history.lock();
+        history.misses = history.misses.saturating_add(1);
     }
 
     /// Lets a probe that is waiting for the DNS finish, so that a later request can use its connection. It counts as a miss
@@ -85,12 +85,12 @@ impl Route {
     }
 
     /// Returns whether the caller should send this period's probe, and when the next period begins.
-    fn claim(&self, lane: Lane) -> (bool, Instant) {
-        let mut state = self.state.lock();
+    fn schedule_probe(&self, lane: Lane) -> (bool, Instant) {
+        let mut history = self.history.lock();
         let now = Instant::now();
         let next_probe = match lane {
-            Lane::Requests => &mut state.next_probe,
-            Lane::WatchProbes => &mut state.next_watch_probe,
+            Lane::Requests => &mut history.next_probe,
+            Lane::WatchProbes => &mut history.next_watch_probe,
         };
         match *next_probe {
             Some(next) if next > now => (false, next),
@@ -107,9 +107,9 @@ impl Agent {
             let mut due = Instant::now() + PERIOD;
             loop {
                 sleep_until(due).await;
-                let (claimed, next) = self.route.claim(lane);
+                let (should_probe, next) = self.route.schedule_probe(lane);
                 due = next;
-                if claimed {
+                if should_probe {
                     self.probe(lane, agents, headers).await;
                 }
             }
@@ -133,7 +133,7 @@ impl Agent {
         while let Some(reply) = replies.next().await {
             if let Some(other) = reply {
                 // A slow lookup alone is no reason to move a blocking query, which would lose its connection.
-                if matches!(lane, Lane::WatchProbes) && self.route.state.lock().misses == 0 {
+                if matches!(lane, Lane::WatchProbes) && self.route.history.lock().misses == 0 {
                     return;
                 }
                 self.health.failed();
@@ -161,7 +161,7 @@ impl Agent {
             Box::pin(async { dialer.send(request).await?.bytes().await })
         };
         let sent = Instant::now();
-        let dialer = Dialer::new(Purpose::Probe);
+        let dialer = Dialer::new(Purpose::Background);
         let mut reply = ask(dialer.clone());
         let Ok(body) = timeout(PERIOD, &mut reply).await else {
             if dialer.step() == Step::Lookup {
@@ -169,7 +169,7 @@ impl Agent {
                 return Err(Step::Lookup);
             }
             self.connections.replace(sent);
-            self.connections.compare(reply, ask(Dialer::new(Purpose::Probe)).map(|reply| reply.is_ok()));
+            self.connections.compare(reply, ask(Dialer::new(Purpose::Background)).map(|reply| reply.is_ok()));
             return Err(Step::Agent);
         };
         let leader = body.ok().and_then(|body| serde_json::from_slice::<String>(&body).ok());
@@ -186,8 +186,8 @@ mod tests {
         for (delay, result, misses) in [(PERIOD / 2, Ok(()), 0), (PERIOD / 2, Err(()), 1), (PERIOD * 2, Ok(()), 1)] {
             let route = Arc::new(Route::new());
             let reply = sleep(delay).map(|()| result);
-            Arc::clone(&route).finish_slow_probe(Dialer::new(Purpose::Probe), reply).await;
-            assert_eq!(route.state.lock().misses, misses, "{delay:?} {result:?}");
+            Arc::clone(&route).finish_slow_probe(Dialer::new(Purpose::Background), reply).await;
+            assert_eq!(route.history.lock().misses, misses, "{delay:?} {result:?}");
         }
     }
 }

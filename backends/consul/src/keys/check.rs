@@ -8,10 +8,10 @@
 use futures_util::future::try_join_all;
 use kvdb_core::{Fetched, Guard, Key, Read, Result};
 
-use crate::connection::Request;
+use crate::connection::ApiRequest;
 use crate::connection::api::KvOp;
 use crate::keys::commit::encode;
-use crate::keys::transaction::{State, state_in_refusal};
+use crate::keys::transaction::{KeyState, state_in_refusal};
 use crate::protocol::key_path::name;
 use crate::state::Cluster;
 
@@ -23,13 +23,14 @@ impl Cluster {
             let index = Some(if let Guard::Unchanged(_, revision) = guard { revision.get() } else { 0 });
             KvOp { index, ..KvOp::new("check-index", name(guard.key())) }
         });
-        let request = Request::put("/v1/txn?consistent", encode(&self.client, &Vec::from_iter(checks))?).repeatable();
+        let request =
+            ApiRequest::put("/v1/txn?consistent", encode(&self.client, &Vec::from_iter(checks))?).repeatable();
         let reply = self.client.send(&request).await?.txn()?;
         reply.check()?;
         Ok(guards.iter().enumerate().all(|(at, guard)| {
             let what = reply.errors.iter().find(|refusal| refusal.op_index == at).map(|refusal| refusal.what.as_str());
             match guard {
-                Guard::Absent(_) => what.and_then(state_in_refusal) == Some(State::Absent),
+                Guard::Absent(_) => what.and_then(state_in_refusal) == Some(KeyState::Absent),
                 Guard::Present(_) => what.is_some_and(|what| what.ends_with("!= 0")),
                 Guard::Unchanged(..) => what.is_none(),
             }

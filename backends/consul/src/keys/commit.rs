@@ -12,9 +12,9 @@ use kvdb_core::{Batch, Entry, Error, ErrorKind, Guard, Key, LeaseId, Op, OpResul
 use kvdb_net::key_of;
 
 use crate::connection::api::{Item, KvOp, Session, TxnReply, txn_body};
-use crate::connection::{Client, Request};
+use crate::connection::{ApiRequest, Client};
 use crate::error::operation_refused;
-use crate::keys::transaction::{self, Expected, Role, State};
+use crate::keys::transaction::{self, Expected, KeyState, Role};
 use crate::protocol::key_path::name;
 use crate::protocol::marker::marker;
 use crate::state::Cluster;
@@ -71,8 +71,8 @@ impl Cluster {
             }
             let body = encode(&self.client, &ops)?;
             let request = match writes {
-                true => Request::put("/v1/txn", body),
-                false => Request::put("/v1/txn?consistent", body).repeatable(),
+                true => ApiRequest::put("/v1/txn", body),
+                false => ApiRequest::put("/v1/txn?consistent", body).repeatable(),
             };
             let before = self.last_index.get();
             let reply = match self.client.send(&request).await {
@@ -104,19 +104,19 @@ impl Cluster {
     /// key to a lease, which would break that program's lock.
     async fn takes_from_others(&self, batch: &Batch, expectations: &mut [Expected]) -> Result<bool> {
         for (op, expected) in batch.ops.iter().zip(expectations) {
-            let (Op::Put { key, lease, .. }, State::Held(session)) = (op, &expected.state) else { continue };
+            let (Op::Put { key, lease, .. }, KeyState::Held(session)) = (op, &expected.state) else { continue };
             if matches!(lease, Some(LeaseId::Text(same)) if same == session) || !self.is_of_others(session).await? {
                 continue;
             }
             if lease.is_none() {
-                expected.state = State::Theirs(Arc::clone(session));
+                expected.state = KeyState::Theirs(Arc::clone(session));
                 continue;
             }
             let (item, _) = self.item(key, "consistent").await?;
             if item.as_ref().and_then(Item::holder) == Some(&**session) {
                 return Ok(true);
             }
-            (expected.state, expected.sure) = (State::Free, false);
+            (expected.state, expected.sure) = (KeyState::Free, false);
         }
         Ok(false)
     }
@@ -147,11 +147,11 @@ impl Cluster {
                 _ => false,
             };
             let state = match (guard, cached.map(|cached| cached.holder)) {
-                (Some(Guard::Absent(_)), _) => State::Absent,
-                (_, Some(Some(session))) => State::Held(session),
-                (_, Some(None)) => State::Free,
-                (None, None) if matches!(op, Op::Put { .. }) && !previous => State::Unknown,
-                (_, None) => State::Free,
+                (Some(Guard::Absent(_)), _) => KeyState::Absent,
+                (_, Some(Some(session))) => KeyState::Held(session),
+                (_, Some(None)) => KeyState::Free,
+                (None, None) if matches!(op, Op::Put { .. }) && !previous => KeyState::Unknown,
+                (_, None) => KeyState::Free,
             };
             Ok(Expected { state, sure, flags: kept_flags.get(key_of(op)?).copied().unwrap_or_else(random_flags) })
         };
@@ -187,7 +187,7 @@ impl Cluster {
         }
         match (item, expectations.first_mut()) {
             (Some(item), Some(expected)) => {
-                expected.state = item.holder().map_or(State::Free, |session| State::Held(session.into()));
+                expected.state = item.holder().map_or(KeyState::Free, |session| KeyState::Held(session.into()));
                 Ok(Verdict::Again)
             }
             _ => {
@@ -227,7 +227,7 @@ impl Cluster {
                 (Some(Role::State(at)), Some(state)) => {
                     reported = Some(at);
                     let guard = batch.ops.get(at).and_then(|op| transaction::guard_of(batch, op));
-                    conflict |= state == State::Absent && matches!(guard, Some(Guard::Present(_)));
+                    conflict |= state == KeyState::Absent && matches!(guard, Some(Guard::Present(_)));
                     if let Some(expected) = expectations.get_mut(at) {
                         *expected = Expected { state, sure: false, flags: expected.flags };
                         again = true;
@@ -294,7 +294,10 @@ impl Cluster {
                 }
                 _ => {
                     self.keys.forget(key);
-                    Ok(OpResult::Deleted { removed: u64::from(expected.state != State::Absent), previous: previous() })
+                    Ok(OpResult::Deleted {
+                        removed: u64::from(expected.state != KeyState::Absent),
+                        previous: previous(),
+                    })
                 }
             }
         });
@@ -307,7 +310,7 @@ impl Cluster {
     async fn settle(&self, batch: &Batch, expectations: &[Expected], marker: Option<&Marker>) -> Option<Outcome> {
         let needs_previous = |(op, expected): (&Op, &Expected)| {
             matches!(op, Op::Put { previous: true, .. } | Op::Delete { previous: true, .. })
-                && expected.state != State::Absent
+                && expected.state != KeyState::Absent
         };
         if batch.ops.iter().zip(expectations).any(needs_previous) {
             return None;
@@ -340,7 +343,7 @@ impl Cluster {
                 let entry = Entry { key: key.clone(), value: value.clone(), modified, lease: lease.clone(), ..present };
                 Some(OpResult::Put { entry, previous: None })
             }
-            _ => Some(OpResult::Deleted { removed: u64::from(expected.state != State::Absent), previous: None }),
+            _ => Some(OpResult::Deleted { removed: u64::from(expected.state != KeyState::Absent), previous: None }),
         });
         let results = results.collect::<Option<_>>()?;
         Some(Outcome::Committed { revision: Revision::new(revision), results })

@@ -7,9 +7,9 @@ use kvdb_core::{Consistency, Entry, Error, ErrorKind, Fetched, Key, KeyRange, Pa
 use kvdb_net::pages;
 
 use crate::connection::api::{Item, KvOp, TxnReply, txn_body};
-use crate::connection::{Reply, Request};
+use crate::connection::{ApiRequest, Reply};
 use crate::error::{has_status, has_text, is_about_key, is_forbidden, operation_refused};
-use crate::keys::transaction::{State, state_in_refusal};
+use crate::keys::transaction::{KeyState, state_in_refusal};
 use crate::protocol::key_path::{common_prefix, encoded, key, name};
 use crate::protocol::marker::is_marker;
 use crate::state::Cluster;
@@ -53,8 +53,8 @@ impl Cluster {
             return Ok(part);
         }
         // A second decoding fails on this path: see https://github.com/hashicorp/consul/issues/13236.
-        let probe = Request::get(format!("/v1/kv/{}%25zz?{STALE}", encoded(part)));
-        let is_accepted = match Box::pin(self.client.send(&probe)).await {
+        let request = ApiRequest::get(format!("/v1/kv/{}%25zz?{STALE}", encoded(part)));
+        let is_accepted = match Box::pin(self.client.send(&request)).await {
             Ok(_) => true,
             Err(error) if error == ErrorKind::PermissionDenied => true,
             Err(error) if has_text(&error, "unescaping") || is_about_key(&error) => false,
@@ -69,9 +69,9 @@ impl Cluster {
         let path = format!("/v1/kv/{}?{query}", encoded(name));
         let request = match hold {
             Some(Hold { index, wait }) => {
-                Request::get(format!("{path}&index={index}&wait={}ms", wait.as_millis())).held(*wait)
+                ApiRequest::get(format!("{path}&index={index}&wait={}ms", wait.as_millis())).held(*wait)
             }
-            None => Request::get(path),
+            None => ApiRequest::get(path),
         };
         match self.client.send(&request).await {
             Err(error) if is_about_key(&error) && self.client.paths.refused(name) => Ok(None),
@@ -90,7 +90,7 @@ impl Cluster {
 
     /// Sends a transaction that only reads.
     pub(crate) async fn read_in_txn(&self, ops: &[KvOp<'_>], mode: &str) -> Result<TxnReply> {
-        let request = Request::put(format!("/v1/txn?{mode}"), txn_body(ops, &self.client.scope)?).repeatable();
+        let request = ApiRequest::put(format!("/v1/txn?{mode}"), txn_body(ops, &self.client.scope)?).repeatable();
         self.client.send(&request).await?.txn()
     }
 
@@ -144,7 +144,9 @@ impl Cluster {
             return Ok((Some(item), revision));
         }
         match refusals.first() {
-            Some(refusal) if state_in_refusal(&refusal.what) == Some(State::Absent) => Ok((None, Revision::new(index))),
+            Some(refusal) if state_in_refusal(&refusal.what) == Some(KeyState::Absent) => {
+                Ok((None, Revision::new(index)))
+            }
             Some(refusal) => {
                 Err(operation_refused(&refusal.what).unwrap_or_else(|| Error::invalid("Consul cannot store this key")))
             }
@@ -320,7 +322,7 @@ impl Cluster {
                     };
                 }
                 match (state_in_refusal(&refusal.what), present.get_mut(refusal.op_index)) {
-                    (Some(state), Some(present)) => *present = state != State::Absent,
+                    (Some(state), Some(present)) => *present = state != KeyState::Absent,
                     _ => return Ok(None),
                 }
             }

@@ -16,7 +16,7 @@ use crate::state::sessions;
 
 /// The expected state of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum State {
+pub(crate) enum KeyState {
     /// The state is unknown. The write uses the form for absent keys, or one that works for both absent and free keys.
     Unknown,
     Absent,
@@ -31,7 +31,7 @@ pub(crate) enum State {
 /// The expected state of one operation's key.
 #[derive(Clone, Debug)]
 pub(crate) struct Expected {
-    pub(crate) state: State,
+    pub(crate) state: KeyState,
     /// Whether the op's guard already implies this state, so that no separate check is needed.
     pub(crate) sure: bool,
     /// The random number that is stored in the key's `Flags`. It makes rewriting the same value count as a change, and
@@ -66,7 +66,7 @@ pub(crate) fn guard_of<'a>(batch: &'a Batch, op: &Op) -> Option<&'a Guard> {
 pub(crate) fn needs_marker(batch: &Batch, expectations: &[Expected]) -> bool {
     let puts = batch.ops.iter().any(|op| matches!(op, Op::Put { .. }));
     let pairs = batch.ops.iter().zip(expectations);
-    !puts && { pairs }.any(|(op, expected)| matches!(op, Op::Delete { .. }) && expected.state != State::Absent)
+    !puts && { pairs }.any(|(op, expected)| matches!(op, Op::Delete { .. }) && expected.state != KeyState::Absent)
 }
 
 /// Builds the transaction: the guards, then each write in its form, then the marker.
@@ -83,7 +83,9 @@ pub(crate) fn steps<'a>(
     }
     for (at, (op, expected)) in batch.ops.iter().zip(expectations).enumerate() {
         let mut forms = Forms { steps: &mut steps, key: name(key_of(op)?), at, expected, guard: guard_of(batch, op) };
-        if matches!(op, Op::Put { previous: true, .. }) && !matches!(expected.state, State::Unknown | State::Absent) {
+        if matches!(op, Op::Put { previous: true, .. })
+            && !matches!(expected.state, KeyState::Unknown | KeyState::Absent)
+        {
             forms.push(forms.verb("get"));
         }
         match op {
@@ -107,9 +109,9 @@ fn in_the_write(batch: &Batch, expectations: &[Expected], guard: &Guard) -> bool
         return false;
     }
     match (guard, op, &expected.state) {
-        (Guard::Absent(_), Op::Put { lease: None, .. }, State::Unknown | State::Absent)
-        | (Guard::Unchanged(..), Op::Put { lease: None, .. }, State::Free) => true,
-        (Guard::Present(_), _, state) => matches!(state, State::Free | State::Held(_) | State::Theirs(_)),
+        (Guard::Absent(_), Op::Put { lease: None, .. }, KeyState::Unknown | KeyState::Absent)
+        | (Guard::Unchanged(..), Op::Put { lease: None, .. }, KeyState::Free) => true,
+        (Guard::Present(_), _, state) => matches!(state, KeyState::Free | KeyState::Held(_) | KeyState::Theirs(_)),
         _ => false,
     }
 }
@@ -158,12 +160,12 @@ impl<'a> Forms<'a, '_> {
 
     fn put(&mut self, value: &'a [u8]) {
         match &self.expected.state {
-            State::Unknown | State::Absent => {
+            KeyState::Unknown | KeyState::Absent => {
                 let role =
                     if matches!(self.guard, Some(Guard::Absent(_))) { Role::Guard } else { Role::State(self.at) };
                 self.steps.push(Step { op: KvOp { index: Some(0), ..self.write("cas", value) }, role });
             }
-            State::Free => {
+            KeyState::Free => {
                 self.check_session("");
                 match self.guard {
                     Some(Guard::Unchanged(_, revision)) => {
@@ -173,8 +175,8 @@ impl<'a> Forms<'a, '_> {
                     _ => self.push(self.write("set", value)),
                 }
             }
-            State::Held(session) => self.push(KvOp { session: Some(session), ..self.write("unlock", value) }),
-            State::Theirs(session) => {
+            KeyState::Held(session) => self.push(KvOp { session: Some(session), ..self.write("unlock", value) }),
+            KeyState::Theirs(session) => {
                 self.check_session(session);
                 self.push(self.write("set", value));
             }
@@ -184,11 +186,11 @@ impl<'a> Forms<'a, '_> {
     fn put_held(&mut self, value: &'a [u8], lease: &'a LeaseId) -> Result<()> {
         let ours = sessions::session(lease)?;
         match &self.expected.state {
-            State::Unknown => {}
-            State::Absent => self.check_absent(),
-            State::Free => self.check_session(""),
-            State::Held(session) if **session == *ours => self.check_session(session),
-            State::Held(session) | State::Theirs(session) => {
+            KeyState::Unknown => {}
+            KeyState::Absent => self.check_absent(),
+            KeyState::Free => self.check_session(""),
+            KeyState::Held(session) if **session == *ours => self.check_session(session),
+            KeyState::Held(session) | KeyState::Theirs(session) => {
                 self.push(KvOp { session: Some(session), ..self.write("unlock", b"") });
             }
         }
@@ -197,7 +199,7 @@ impl<'a> Forms<'a, '_> {
     }
 
     fn delete(&mut self, previous: bool) {
-        if self.expected.state == State::Absent {
+        if self.expected.state == KeyState::Absent {
             return self.check_absent();
         }
         // The `get` detects an absent key, which `delete` would silently accept.
@@ -209,18 +211,18 @@ impl<'a> Forms<'a, '_> {
 }
 
 /// Extracts a key's state from the error message of a failed operation, if possible.
-pub(crate) fn state_in_refusal(what: &str) -> Option<State> {
+pub(crate) fn state_in_refusal(what: &str) -> Option<KeyState> {
     // The message quotes the key, so only the text after it is compared.
     if what.ends_with("doesn't exist") {
-        return Some(State::Absent);
+        return Some(KeyState::Absent);
     }
     if let Some((_, after)) = what.rsplit_once("current session \"") {
         let (session, _) = after.split_once('"')?;
-        return Some(if session.is_empty() { State::Free } else { State::Held(session.into()) });
+        return Some(if session.is_empty() { KeyState::Free } else { KeyState::Held(session.into()) });
     }
     let free =
         ["\" exists", "index is stale", "lock isn't held, or is held by another session", "lock is already held"];
-    free.iter().any(|end| what.ends_with(end)).then_some(State::Free)
+    free.iter().any(|end| what.ends_with(end)).then_some(KeyState::Free)
 }
 
 #[cfg(test)]
@@ -232,8 +234,8 @@ mod tests {
     const S: &str = "1e14370d-ad5d-f95f-d5f6-e99012520949";
     const L: &str = "b7977181-b40b-f2db-71e1-a3a72977e416";
 
-    fn held(session: &str) -> State {
-        State::Held(session.into())
+    fn held(session: &str) -> KeyState {
+        KeyState::Held(session.into())
     }
 
     fn put(lease: Option<&str>, previous: bool) -> Op {
@@ -246,7 +248,7 @@ mod tests {
     }
 
     /// The verbs of the steps. `!` marks those whose refusal is a conflict.
-    fn verbs(guards: Vec<Guard>, op: Op, state: State, sure: bool) -> String {
+    fn verbs(guards: Vec<Guard>, op: Op, state: KeyState, sure: bool) -> String {
         let batch = Batch { guards, ops: vec![op] };
         let expectations = [Expected { state, sure, flags: 7 }];
         let marker = needs_marker(&batch, &expectations).then_some(("_kvdb/deleted", 8));
@@ -261,31 +263,31 @@ mod tests {
         let present = || vec![Guard::Present("k".into())];
         let same = || vec![Guard::Unchanged("k".into(), Revision::new(9))];
         let none = Vec::new;
-        let table: Vec<(Vec<Guard>, Op, State, bool, &str)> = vec![
-            (none(), put(None, false), State::Unknown, false, "cas"),
-            (none(), put(None, true), State::Absent, false, "cas"),
-            (none(), put(None, false), State::Free, false, "check-session set"),
-            (none(), put(None, true), State::Free, false, "get check-session set"),
+        let table: Vec<(Vec<Guard>, Op, KeyState, bool, &str)> = vec![
+            (none(), put(None, false), KeyState::Unknown, false, "cas"),
+            (none(), put(None, true), KeyState::Absent, false, "cas"),
+            (none(), put(None, false), KeyState::Free, false, "check-session set"),
+            (none(), put(None, true), KeyState::Free, false, "get check-session set"),
             (none(), put(None, false), held(S), false, "unlock"),
-            (none(), put(Some(L), false), State::Unknown, false, "lock"),
-            (none(), put(Some(L), true), State::Absent, false, "check-not-exists lock"),
-            (none(), put(Some(L), false), State::Free, false, "check-session lock"),
+            (none(), put(Some(L), false), KeyState::Unknown, false, "lock"),
+            (none(), put(Some(L), true), KeyState::Absent, false, "check-not-exists lock"),
+            (none(), put(Some(L), false), KeyState::Free, false, "check-session lock"),
             (none(), put(Some(L), false), held(L), false, "check-session lock"),
             (none(), put(Some(L), true), held(S), false, "get unlock lock"),
-            (absent(), put(None, false), State::Unknown, false, "cas!"),
-            (absent(), put(Some(L), false), State::Absent, false, "check-not-exists! lock"),
-            (present(), put(None, false), State::Free, false, "check-session set"),
+            (absent(), put(None, false), KeyState::Unknown, false, "cas!"),
+            (absent(), put(Some(L), false), KeyState::Absent, false, "check-not-exists! lock"),
+            (present(), put(None, false), KeyState::Free, false, "check-session set"),
             (present(), put(None, false), held(S), false, "unlock"),
-            (present(), delete(false), State::Free, false, "get delete set"),
-            (same(), put(None, false), State::Free, true, "cas!"),
-            (same(), put(None, false), State::Free, false, "check-session cas!"),
+            (present(), delete(false), KeyState::Free, false, "get delete set"),
+            (same(), put(None, false), KeyState::Free, true, "cas!"),
+            (same(), put(None, false), KeyState::Free, false, "check-session cas!"),
             (same(), put(None, false), held(S), true, "check-index! unlock"),
-            (same(), put(Some(L), false), State::Free, true, "check-index! lock"),
+            (same(), put(Some(L), false), KeyState::Free, true, "check-index! lock"),
             (same(), put(Some(L), false), held(S), true, "check-index! unlock lock"),
-            (same(), delete(false), State::Free, false, "check-index! delete set"),
+            (same(), delete(false), KeyState::Free, false, "check-index! delete set"),
             (same(), delete(true), held(S), false, "check-index! get delete set"),
-            (none(), delete(true), State::Free, false, "get delete set"),
-            (none(), delete(false), State::Absent, false, "check-not-exists"),
+            (none(), delete(true), KeyState::Free, false, "get delete set"),
+            (none(), delete(false), KeyState::Absent, false, "check-not-exists"),
         ];
         for (guards, op, state, sure, expected) in table {
             let case = format!("{guards:?} {op:?} {state:?} {sure}");
@@ -304,7 +306,7 @@ mod tests {
             ],
             ops: vec![put(None, false)],
         };
-        let expectations = [Expected { state: State::Free, sure: true, flags: 1 }];
+        let expectations = [Expected { state: KeyState::Free, sure: true, flags: 1 }];
         let steps = steps(&batch, &expectations, None).unwrap();
         let verbs: Vec<&str> = steps.iter().map(|step| step.op.verb).collect();
         assert_eq!(verbs, ["get", "check-not-exists", "check-index", "cas"]);
@@ -314,17 +316,20 @@ mod tests {
     fn a_refusal_shows_the_state_of_the_key_whatever_its_name_is() {
         for key in ["a", "a\\\" exists", "current session \\\"x\\\" != ", "doesn't exist"] {
             let table = [
-                (format!("failed to set key \"{key}\", index is stale"), Some(State::Free)),
-                (format!("key \"{key}\" exists"), Some(State::Free)),
-                (format!("key \"{key}\" doesn't exist"), Some(State::Absent)),
-                (format!("failed to check session, key \"{key}\" doesn't exist"), Some(State::Absent)),
+                (format!("failed to set key \"{key}\", index is stale"), Some(KeyState::Free)),
+                (format!("key \"{key}\" exists"), Some(KeyState::Free)),
+                (format!("key \"{key}\" doesn't exist"), Some(KeyState::Absent)),
+                (format!("failed to check session, key \"{key}\" doesn't exist"), Some(KeyState::Absent)),
                 (format!("failed session check for key \"{key}\", current session \"{S}\" != \"\""), Some(held(S))),
-                (format!("failed session check for key \"{key}\", current session \"\" != \"{S}\""), Some(State::Free)),
+                (
+                    format!("failed session check for key \"{key}\", current session \"\" != \"{S}\""),
+                    Some(KeyState::Free),
+                ),
                 (
                     format!("failed to unlock key \"{key}\", lock isn't held, or is held by another session"),
-                    Some(State::Free),
+                    Some(KeyState::Free),
                 ),
-                (format!("failed to lock key \"{key}\", lock is already held"), Some(State::Free)),
+                (format!("failed to lock key \"{key}\", lock is already held"), Some(KeyState::Free)),
                 (format!("something about \"{key}\" that nobody knows"), None),
             ];
             for (what, expected) in table {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::connection::{Client, Request};
+use crate::connection::{ApiRequest, Client};
 use crate::error::has_text;
 
 /// How long the answer that ACLs are disabled is trusted. Enabling them takes a restart of every server.
@@ -32,7 +32,7 @@ impl Acls {
             AclState::Disabled(_) | AclState::Unknown => {}
         }
         // This endpoint needs no permission.
-        let reply = client.send(&Request::get("/v1/acl/replication")).await;
+        let reply = client.send(&ApiRequest::get("/v1/acl/replication")).await;
         let is_disabled = reply.is_err_and(|error| has_text(&error, "ACL support disabled"));
         *self.0.lock() = if is_disabled { AclState::Disabled(Instant::now()) } else { AclState::Enabled };
         !is_disabled

@@ -6,7 +6,7 @@ use kvdb_core::{LeaseId, Result};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::config::ConsulConfig;
-use crate::connection::Request;
+use crate::connection::ApiRequest;
 use crate::error::lease_gone;
 
 /// The name of each session that this library creates.
@@ -24,8 +24,8 @@ pub(crate) fn session(lease: &LeaseId) -> Result<&str> {
 }
 
 /// Returns a linearizable read of a session.
-pub(crate) fn info(id: &str) -> Request {
-    Request::get(format!("/v1/session/info/{id}?consistent"))
+pub(crate) fn info(id: &str) -> ApiRequest {
+    ApiRequest::get(format!("/v1/session/info/{id}?consistent"))
 }
 
 /// The sessions that this handle created recently. A put on a key that one of them holds can skip the session lookup.

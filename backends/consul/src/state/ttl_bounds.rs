@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use serde_json::Value;
 
 use crate::config::{BOUNDS, ConsulConfig};
-use crate::connection::{Client, Request};
+use crate::connection::{ApiRequest, Client};
 use crate::protocol::duration;
 
 /// The TTL bounds as known to a handle.
@@ -58,7 +58,7 @@ impl Bounds {
 /// Reads the bounds from the agent's configuration, if the agent is a server in the target datacenter and ACLs allow
 /// access by default.
 pub(crate) async fn read(client: &Client) -> Option<(Duration, Duration)> {
-    let get = async |path: &str| client.send(&Request::get(path)).await;
+    let get = async |path: &str| client.send(&ApiRequest::get(path)).await;
     let allowed = match get("/v1/status/leader").await.ok()?.allows_by_default {
         Some(allowed) => allowed,
         // This endpoint needs no permission. If ACLs are disabled, it returns 401, which is not logged (measured on 1.8.7).

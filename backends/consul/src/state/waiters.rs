@@ -14,14 +14,14 @@ use crate::connection::budget::SHARED_QUERIES;
 /// The shared queries of a handle, and the watches that wait for them.
 #[derive(Debug)]
 pub(crate) struct SharedQueries {
-    state: Mutex<State>,
+    state: Mutex<Waiters>,
     pub(crate) permits: Arc<Semaphore>,
     /// Set if the token may not list a common prefix (`acl.enable_key_list_policy`). The watches then poll instead.
     pub(crate) denied: AtomicBool,
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct State {
+pub(crate) struct Waiters {
     /// Keyed by prefix and a unique number.
     pub(crate) waiters: BTreeMap<(String, u64), Arc<Waiter>>,
     pub(crate) numbers: u64,
@@ -56,7 +56,7 @@ impl SharedQueries {
         Self { state: Mutex::default(), permits: Arc::new(Semaphore::new(SHARED_QUERIES)), denied: false.into() }
     }
 
-    pub(crate) fn state(&self) -> MutexGuard<'_, State> {
+    pub(crate) fn state(&self) -> MutexGuard<'_, Waiters> {
         self.state.lock()
     }
 
@@ -78,7 +78,7 @@ impl SharedQueries {
     }
 }
 
-impl State {
+impl Waiters {
     pub(crate) fn below(&self, prefix: &str) -> impl Iterator<Item = &Arc<Waiter>> {
         let from = self.waiters.range((prefix.to_owned(), 0)..).map(|(_, waiter)| waiter);
         from.take_while(move |waiter| waiter.prefix.starts_with(prefix))

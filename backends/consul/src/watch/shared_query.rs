@@ -21,7 +21,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::connection::budget::SHARED_QUERIES;
 use crate::state::Cluster;
-use crate::state::waiters::{Query, State, Waiter};
+use crate::state::waiters::{Query, Waiter, Waiters};
 use crate::watch::names::Listed;
 
 /// The maximum number of shared prefixes. One connection is reserved for a query whose prefix was just replaced.
@@ -55,7 +55,7 @@ impl Cluster {
     }
 
     /// Ensures that a query covers `prefix`. If there are too many queries, merges the two with the longest common prefix.
-    fn cover(self: &Arc<Self>, state: &mut State, prefix: &str) {
+    fn cover(self: &Arc<Self>, state: &mut Waiters, prefix: &str) {
         // A task may have ended because the runtime that spawned it shut down.
         state.queries.retain(|_, query| !query.task.is_finished());
         if let Some((_, query)) = state.queries.iter().find(|(covered, _)| prefix.starts_with(*covered)) {

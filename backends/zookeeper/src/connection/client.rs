@@ -15,7 +15,7 @@ use crate::config::{AuthScheme, ZooKeeperConfig};
 use crate::connection::Client;
 use crate::connection::identity::{self, StoreId};
 use crate::connection::login::Login;
-use crate::connection::wire::{Dialer, Purpose, Session, State, Target};
+use crate::connection::wire::{Dialer, Purpose, Session, SessionState, Target};
 use crate::error::{Cause, explain};
 use crate::znode::layout::Layout;
 use crate::znode::{Acl, acl};
@@ -140,7 +140,7 @@ impl Settings {
     /// Queries all servers concurrently, and returns the session timeout granted by the first to reply.
     async fn ask_timeout(&self, wanted: Duration) -> Result<Duration> {
         let ask = async |target: Target| {
-            let link = self.dialer.probe(&target, wanted, self.dial_timeout).await?;
+            let link = self.dialer.open_link(&target, wanted, self.dial_timeout).await?;
             let granted = link.greeting.timeout;
             link.close().await;
             Ok(granted)
@@ -209,7 +209,7 @@ impl Sessions {
         loop {
             let current = self.current.lock().clone();
             match current {
-                Some(client) if client.state() == State::Connected => {
+                Some(client) if client.state() == SessionState::Connected => {
                     self.settings.check_one_store().await?;
                     return Ok(client);
                 }

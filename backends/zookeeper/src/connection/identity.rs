@@ -75,7 +75,7 @@ pub(crate) fn questions(dialer: &Arc<Dialer>) -> Vec<Question<StoreId>> {
 
 async fn ask(dialer: &Dialer, target: &Target) -> Option<StoreId> {
     let limit = dialer.timeout();
-    let mut link = dialer.probe(target, limit, limit).await.ok()?;
+    let mut link = dialer.open_link(target, limit, limit).await.ok()?;
     let reading = async {
         link.log_in(dialer.login.as_ref()).await?;
         link.get_data("/zookeeper/config").await

@@ -1,6 +1,6 @@
 //! Keeps directories from being removed during a commit.
 //!
-//! A probe (see `plan.rs`) relies on the number of znodes ever created in a directory. In the native layout, the servers
+//! A count check (see `plan.rs`) relies on the number of znodes ever created in a directory. In the native layout, the servers
 //! remove empty directories, which resets that count. An *anchor* is an ephemeral child that keeps the directory non-empty.
 
 use std::collections::BTreeMap;

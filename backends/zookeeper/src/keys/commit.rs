@@ -1,5 +1,5 @@
 //! Commits a batch: reads its keys if necessary, then sends one multi (a ZooKeeper transaction). If another client changes
-//! the keys in between, both steps are retried. See `plan.rs` for views, generation nodes and probes.
+//! the keys in between, both steps are retried. See `plan.rs` for views, generation nodes and count checks.
 
 use std::collections::HashMap;
 use std::error::Error as _;
@@ -43,7 +43,7 @@ enum Verdict {
     /// A parent node or a generation node is missing.
     MissingParent,
     /// The user may not create znodes beside the keys, so only the versions of the keys can be checked.
-    NoProbes,
+    NoCountChecks,
     /// The user may not use this generation node.
     NoGeneration,
 }
@@ -149,7 +149,7 @@ impl Ensemble {
     ) -> Result<Written> {
         let mut fresh = if batch.ops.is_empty() { Fresh::Strict } else { Fresh::MayLag };
         let mut known = plan::is_blind(self.layout(), batch).then(|| (View::default(), 0));
-        let mut no_probes = false;
+        let mut no_count_checks = false;
         let mut unusable = Unusable::default();
         let mut writer = client.writer().await?;
         let mut anchors = Anchors::new(client);
@@ -163,7 +163,7 @@ impl Ensemble {
                 unusable.denied.append(&mut view.unusable.denied);
                 continue;
             }
-            view.no_probes = no_probes;
+            view.no_count_checks = no_count_checks;
             let steps = match plan::plan(self.layout(), batch, &view, client.id())? {
                 Plan::Steps(steps) => steps,
                 Plan::MissingGeneration(generation) => {
@@ -190,7 +190,7 @@ impl Ensemble {
             let own = self.sessions.settings.acl();
             // A batch that is too large is refused before anything is created for it.
             request_bytes(client, &steps, &Chosen::default(), &own)?;
-            if !no_probes && !plan::is_plain_put(batch) {
+            if !no_count_checks && !plan::is_plain_put(batch) {
                 unusable.distrusted.extend(self.distrusted(client, batch, &view, &steps).await?);
                 if view.unusable != unusable {
                     continue;
@@ -198,11 +198,13 @@ impl Ensemble {
             }
             let loose = unanchored(self.layout(), &steps, &anchors);
             if !loose.is_empty() {
-                // Concurrent probes in the same directory make each other fail.
+                // Concurrent count checks in the same directory make each other fail.
                 writer = client.only_writer(writer).await?;
                 for directory in loose {
                     match anchors.add(directory, &own).await {
-                        Err(error) if error == ErrorKind::PermissionDenied && !no_probes => no_probes = true,
+                        Err(error) if error == ErrorKind::PermissionDenied && !no_count_checks => {
+                            no_count_checks = true
+                        }
                         added => added?,
                     }
                 }
@@ -252,7 +254,7 @@ impl Ensemble {
             match verdict {
                 Verdict::Conflict => return Ok(Outcome::Conflict.into()),
                 Verdict::Again => {
-                    if step.role == Role::Probe {
+                    if step.role == Role::CountCheck {
                         writer = client.only_writer(writer).await?;
                     }
                     fresh = Fresh::Behind;
@@ -260,9 +262,9 @@ impl Ensemble {
                 Verdict::NoGeneration => {
                     unusable.denied.insert(step.path.clone());
                 }
-                Verdict::NoProbes if no_probes => return Err(explain(Call::Write, Cause::NoAuth)),
-                Verdict::NoProbes => {
-                    no_probes = true;
+                Verdict::NoCountChecks if no_count_checks => return Err(explain(Call::Write, Cause::NoAuth)),
+                Verdict::NoCountChecks => {
+                    no_count_checks = true;
                     known = Some((view, shown));
                 }
                 Verdict::MissingParent => {
@@ -291,7 +293,7 @@ impl Ensemble {
                 let lookup = match view.parents.get(parent) {
                     Some(Some(stat)) => self.acls.current(client, parent, stat).await?,
                     Some(None) => self.acls.nearest(client, parent).await?,
-                    // A probe would also need to read the parent.
+                    // A count check would also need to read the parent.
                     None => Lookup::Hidden,
                 };
                 if matches!(lookup, Lookup::Known(parent) if !acl::covers_writers(&generation.entries, &parent.entries))
@@ -339,10 +341,10 @@ impl Ensemble {
     }
 }
 
-/// Returns the directories of the native layout that the steps probe and that have no anchor.
+/// Returns the directories of the native layout whose counts the steps check and that have no anchor.
 fn unanchored<'a>(layout: Layout, steps: &'a [Step], anchors: &Anchors<'_>) -> Vec<&'a str> {
-    let probed = steps.iter().filter(|step| step.act == Act::CreateNumbered).map(|step| path::parent(&step.path));
-    probed.filter(|directory| !layout.is_plain(directory) && !anchors.has(directory)).collect()
+    let checked = steps.iter().filter(|step| step.act == Act::CreateNumbered).map(|step| path::parent(&step.path));
+    checked.filter(|directory| !layout.is_plain(directory) && !anchors.has(directory)).collect()
 }
 
 /// Converts steps to the writes of a multi. A znode without a chosen ACL gets the user's `own`.
@@ -391,10 +393,10 @@ fn judge(layout: Layout, batch: &Batch, step: &Step, cause: Cause) -> Result<Ver
             let key = op.map(key_of).transpose()?;
             (batch.guards.iter().find(|guard| Some(guard.key()) == key), op)
         }
-        Role::Generation | Role::Probe | Role::Directory | Role::Undo => (None, None),
+        Role::Generation | Role::CountCheck | Role::Directory | Role::Undo => (None, None),
     };
     match (&step.act, cause) {
-        (_, Cause::NoAuth) if step.role == Role::Probe => Ok(Verdict::NoProbes),
+        (_, Cause::NoAuth) if step.role == Role::CountCheck => Ok(Verdict::NoCountChecks),
         (_, Cause::NoAuth) if step.role == Role::Generation => Ok(Verdict::NoGeneration),
         (_, Cause::NoNode) if step.role == Role::Generation => Ok(Verdict::MissingParent),
         (Act::Create { .. }, Cause::NoNode) if !layout.is_plain(&step.path) => Ok(Verdict::MissingParent),

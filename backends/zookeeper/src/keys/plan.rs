@@ -6,13 +6,13 @@
 //!
 //! - A *generation node* is a znode shared by a group of keys. Every multi that creates or deletes one of them also sets
 //!   the generation node. If its version is unchanged, none of the keys has been recreated since the read.
-//! - A *probe* creates a sequential znode beside the key, and deletes it under the name that the view predicts. That name ends with
-//!   the number of znodes that were ever created in the directory. The multi therefore fails if any program has created the key, or
-//!   a znode beside it, since the read.
+//! - A *count check* creates a sequential znode beside the key, and deletes it under the name that the view predicts. That name
+//!   ends with the number of znodes that were ever created in the directory. The multi therefore fails if any program has created
+//!   the key, or a znode beside it, since the read.
 //!
-//! The native layout uses generation nodes. The plain layout uses probes, because other programs write to its tree and don't set
-//! generation nodes. The native layout also uses probes if this user, or another who can replace the key, may not update the
-//! generation node.
+//! The native layout uses generation nodes. The plain layout uses count checks, because other programs write to its tree and don't
+//! set generation nodes. The native layout also uses count checks if this user, or another who can replace the key, may not update
+//! the generation node.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,7 +25,7 @@ use crate::znode::layout::Layout;
 use crate::znode::{Stat, path};
 
 /// The name prefix for temporary znodes, which a multi creates and then deletes.
-const PROBE: &str = "_kvdb-";
+const TEMPORARY: &str = "_kvdb-";
 
 /// The generation nodes that a commit cannot rely on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -46,12 +46,12 @@ pub(crate) struct View {
     /// By value node; `None` if the key does not exist.
     pub(crate) keys: BTreeMap<String, Option<(Bytes, Stat)>>,
     pub(crate) unusable: Unusable,
-    /// The ancestors of the keys that rely on probes. Omits directories that the user may not read.
+    /// The ancestors of the keys that rely on count checks. Omits directories that the user may not read.
     pub(crate) directories: BTreeMap<String, Option<Stat>>,
     /// Plain-layout keys that are ephemeral nodes and belong to none of this handle's leases.
     pub(crate) theirs: BTreeSet<String>,
     /// The user may not create znodes beside the keys.
-    pub(crate) no_probes: bool,
+    pub(crate) no_count_checks: bool,
 }
 
 impl View {
@@ -80,7 +80,7 @@ impl View {
 pub(crate) enum Role {
     Generation,
     /// Proves that nothing was created in a directory since it was read.
-    Probe,
+    CountCheck,
     /// Creates a directory above a key of the plain layout.
     Directory,
     /// A guard on a key that is not written, by its index.
@@ -185,14 +185,14 @@ impl Dependencies<'_> {
     /// is set.
     fn rely_on(&mut self, key: &Key, value_node: &str, exactly: bool) {
         let distrusted = &self.view.unusable.distrusted;
-        // Without probes, even a generation node that some writers skip is better than none.
+        // Without count checks, even a generation node that some writers skip is better than none.
         let is_trusted = !exactly
             || distrusted.is_empty()
-            || self.view.no_probes
+            || self.view.no_count_checks
             || !distrusted.contains(&path::generation(key.as_bytes()));
         if is_trusted && let Some(generation) = self.generation(key, value_node) {
             generation.relied_on = true;
-        } else if !self.layout.is_plain(value_node) || (exactly && !self.view.no_probes) {
+        } else if !self.layout.is_plain(value_node) || (exactly && !self.view.no_count_checks) {
             self.directories.insert(self.view.directory_above(value_node).to_owned());
         }
     }
@@ -216,7 +216,7 @@ impl Dependencies<'_> {
 /// how the count overflows.
 ///
 /// # Errors
-/// Returns `StorageFull` if the server has stopped counting, because no probe could fail any more.
+/// Returns `StorageFull` if the server has stopped counting, because no count check could fail any more.
 fn creations(directory: &str, stat: &Stat) -> Result<u32> {
     let count = stat.cversion.wrapping_add(stat.num_children).cast_unsigned() / 2;
     if count == i32::MAX.cast_unsigned() {
@@ -230,14 +230,14 @@ fn creations(directory: &str, stat: &Stat) -> Result<u32> {
 }
 
 /// Returns steps that fail if anything was created in `directory` since it was read.
-fn probe(view: &View, directory: &str) -> Result<[Step; 2]> {
+fn count_check(view: &View, directory: &str) -> Result<[Step; 2]> {
     let Some(stat) = view.directories.get(directory) else {
         let message = format!("the user may not read the znode {directory}, which this write needs");
         return Err(Error::new(ErrorKind::PermissionDenied, message));
     };
     let number = creations(directory, &stat.unwrap_or_default())?;
-    let step = |name: &str, act| Step { role: Role::Probe, path: path::child(directory, name), act };
-    Ok([step(PROBE, Act::CreateNumbered), step(&format!("{PROBE}{number:010}"), Act::Delete(None))])
+    let step = |name: &str, act| Step { role: Role::CountCheck, path: path::child(directory, name), act };
+    Ok([step(TEMPORARY, Act::CreateNumbered), step(&format!("{TEMPORARY}{number:010}"), Act::Delete(None))])
 }
 
 /// Creates the missing directories above the new keys of a batch, in the plain layout.
@@ -258,8 +258,8 @@ fn missing_directories(layout: Layout, view: &View, writes: &[Step]) -> Vec<Step
 
 /// Returns the steps that write a batch, given what was read of its keys. `session` is the id of the session that will send them.
 ///
-/// The multi first proves that the view is still current, by generation nodes and probes. It then checks the guards on keys that
-/// it doesn't write, and writes last.
+/// The multi first proves that the view is still current, by generation nodes and count checks. It then checks the guards on keys
+/// that it doesn't write, and writes last.
 pub(crate) fn plan(layout: Layout, batch: &Batch, view: &View, session: i64) -> Result<Plan> {
     let guard_nodes = batch.guards.iter().map(|guard| layout.value(guard.key().as_bytes()));
     let guard_nodes = guard_nodes.collect::<Result<Vec<String>>>()?;
@@ -287,7 +287,7 @@ pub(crate) fn plan(layout: Layout, batch: &Batch, view: &View, session: i64) -> 
         Err(missing_node) => return Ok(Plan::MissingGeneration(missing_node)),
     };
     for directory in &dependencies.directories {
-        steps.extend(probe(view, directory)?);
+        steps.extend(count_check(view, directory)?);
     }
     if layout == Layout::Plain {
         writes.extend(missing_directories(layout, view, &writes));
@@ -545,7 +545,7 @@ mod tests {
     }
 
     #[test]
-    fn a_distrusted_generation_node_is_updated_but_a_probe_guards_the_key() {
+    fn a_distrusted_generation_node_is_updated_but_a_count_check_guards_the_key() {
         let mut view = view(&[("a", Some(stat(9, 3, 0)))]);
         view.unusable.distrusted.insert(path::generation(b"a"));
         view.directories.insert("/".to_owned(), Some(stat(1, 0, 0)));
@@ -553,7 +553,7 @@ mod tests {
             Batch { guards: vec![Guard::Unchanged("a".into(), Revision::new(9))], ops: vec![delete("a", false)] };
         let steps = |view: &View| shown_plan(plan(Layout::Native, &batch, view, 1).unwrap());
         assert_eq!(steps(&view), "set g *, number /_kvdb-, delete /_kvdb-0000000000 *, delete /a= 3");
-        view.no_probes = true;
+        view.no_count_checks = true;
         assert_eq!(steps(&view), "set g 7, delete /a= 3");
     }
 

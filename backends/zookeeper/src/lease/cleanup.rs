@@ -7,7 +7,7 @@ use kvdb_net::backoff;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
-use crate::connection::wire::{NodeRead, State};
+use crate::connection::wire::{NodeRead, SessionState};
 use crate::keys::multi_read::{read_node, read_nodes};
 use crate::state::Ensemble;
 use crate::state::leases::session::TtlSession;
@@ -98,10 +98,14 @@ impl Ensemble {
 /// A restore brings back keys that this handle has deleted and forgotten, and they live as long as the session does
 /// (contract 8.17). A restore always breaks the connection, so this checks only after a reconnection and costs a healthy
 /// session nothing.
-pub(super) async fn sweep(ensemble: Weak<Ensemble>, session: Weak<TtlSession>, mut states: watch::Receiver<State>) {
+pub(super) async fn sweep(
+    ensemble: Weak<Ensemble>,
+    session: Weak<TtlSession>,
+    mut states: watch::Receiver<SessionState>,
+) {
     while states.changed().await.is_ok() {
         let mut backoff = backoff();
-        while *states.borrow_and_update() == State::Connected {
+        while *states.borrow_and_update() == SessionState::Connected {
             let Some((ensemble, session)) = ensemble.upgrade().zip(session.upgrade()) else { return };
             match ensemble.delete_strays(&session).await {
                 Err(error) if error.retry() != Retry::Never => backoff.pause().await,

@@ -53,7 +53,7 @@ impl Ensemble {
             if client.timeout() != ttl {
                 drop(client);
                 // The servers' bounds have changed.
-                return Err(clamped(self.probe_bounds().await?));
+                return Err(clamped(self.refresh_bounds().await?));
             }
             let session = Arc::new(TtlSession { client, ephemerals: Ephemerals::default(), _permit: permit });
             tokio::spawn(sweep(Arc::downgrade(self), Arc::downgrade(&session), session.client.states()));

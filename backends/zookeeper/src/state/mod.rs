@@ -66,7 +66,7 @@ impl Ensemble {
         let _asking = self.sessions.asking.lock().await;
         match self.known_bounds() {
             Some(bounds) => Ok(bounds),
-            None => self.probe_bounds().await,
+            None => self.refresh_bounds().await,
         }
     }
 
@@ -82,7 +82,7 @@ impl Ensemble {
         self.sessions.settings.endpoints().iter().map(Endpoint::authority).collect()
     }
 
-    pub(crate) async fn probe_bounds(&self) -> Result<(Duration, Duration)> {
+    pub(crate) async fn refresh_bounds(&self) -> Result<(Duration, Duration)> {
         let bounds = self.sessions.settings.ask_bounds().await?;
         *self.bounds.lock() = Some(bounds);
         Ok(bounds)

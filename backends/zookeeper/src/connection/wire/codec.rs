@@ -174,7 +174,7 @@ impl Incoming {
         }
     }
 
-    /// Returns the length that the next frame claims to have, once that has arrived.
+    /// Returns the length prefix of the next frame, once that has arrived.
     pub(super) fn announced(&self) -> Option<usize> {
         self.0.first_chunk().map(|prefix| u32::from_be_bytes(*prefix) as usize)
     }

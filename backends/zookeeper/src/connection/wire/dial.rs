@@ -222,17 +222,17 @@ impl Dialer {
     ///
     /// # Errors
     /// Returns `Timeout` if the server takes longer than `limit`, not counting the DNS lookup.
-    pub(crate) async fn probe(&self, target: &Target, timeout: Duration, limit: Duration) -> Result<Link> {
+    pub(crate) async fn open_link(&self, target: &Target, timeout: Duration, limit: Duration) -> Result<Link> {
         self.greet(target, &Hello::new(timeout), limit).await
     }
 
     /// Returns whether a session of one server can move to the other, which is possible only within an ensemble.
     ///
     /// # Errors
-    /// Same as [`Dialer::probe`].
+    /// Same as [`Dialer::open_link`].
     pub(crate) async fn share_sessions(&self, one: &Target, other: &Target) -> Result<bool> {
         let limit = self.timeout();
-        let first = self.probe(one, limit, limit).await?;
+        let first = self.open_link(one, limit, limit).await?;
         match self.greet(other, &Hello::resume(first.greeting.clone(), 0), limit).await {
             Ok(moved) => {
                 moved.close().await;
@@ -259,7 +259,7 @@ impl Dialer {
     /// Sends a four-letter command, and returns the reply.
     ///
     /// # Errors
-    /// Same as [`Dialer::probe`].
+    /// Same as [`Dialer::open_link`].
     pub(crate) async fn command(&self, endpoint: &Endpoint, command: &str, limit: Duration) -> Result<String> {
         let ask = |tcp| async move {
             let mut stream = self.connector.secure(endpoint, tcp).await?;

@@ -16,5 +16,5 @@ mod watches;
 
 pub(crate) use dial::{Dialer, Target};
 pub(crate) use requests::{ANY_VERSION, Found, Multi, NodeRead, Write};
-pub(crate) use session::{Purpose, Session, State};
+pub(crate) use session::{Purpose, Session, SessionState};
 pub(crate) use watches::{Event, EventKind, Watcher};

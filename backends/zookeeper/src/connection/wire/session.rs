@@ -41,7 +41,7 @@ const ANSWERS: u32 = 128;
 const SLOWEST_UPLOAD: f64 = 64_000.0;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum State {
+pub(crate) enum SessionState {
     Connected,
     Disconnected,
     /// The session has expired or was closed.
@@ -52,19 +52,19 @@ pub(crate) enum State {
 #[derive(derive_more::Debug)]
 #[debug("Session({:#x}, {:?})", self.id, self.state())]
 pub(crate) struct Session {
-    pub(super) shared: Arc<Shared>,
+    pub(super) pipeline: Arc<Pipeline>,
     id: i64,
     timeout: Duration,
     /// Tells the task to end the session.
     _closing: oneshot::Sender<()>,
 }
 
-/// What the session's users share with its task.
-pub(super) struct Shared {
+/// The requests in flight, which the session's users share with its task.
+pub(super) struct Pipeline {
     dialer: Arc<Dialer>,
     /// Never locked across an await. `state` changes only while it is locked.
     pub(super) queue: Mutex<Queue>,
-    state: watch::Sender<State>,
+    state: watch::Sender<SessionState>,
     /// Wakes the task when the queue has bytes to send.
     has_output: Notify,
     pace: Pace,
@@ -169,17 +169,17 @@ impl Session {
         if matches!(purpose, Purpose::Calls) {
             pace.longest_silence = timeout / 3 * 2;
         }
-        let shared = Arc::new(Shared {
+        let pipeline = Arc::new(Pipeline {
             dialer: Arc::clone(dialer),
             queue: Mutex::default(),
-            state: watch::Sender::new(State::Disconnected),
+            state: watch::Sender::new(SessionState::Disconnected),
             has_output: Notify::new(),
             pace,
         });
-        shared.connect(&dialed);
+        pipeline.connect(&dialed);
         let (closing, closed) = oneshot::channel();
-        tokio::spawn(Driver { shared: Arc::clone(&shared), endpoints, closed, zxid: 0 }.run(dialed));
-        Ok(Self { shared, id, timeout, _closing: closing })
+        tokio::spawn(Driver { pipeline: Arc::clone(&pipeline), endpoints, closed, zxid: 0 }.run(dialed));
+        Ok(Self { pipeline, id, timeout, _closing: closing })
     }
 
     /// Returns how long a connection may be idle before a ping.
@@ -195,16 +195,16 @@ impl Session {
         self.timeout
     }
 
-    pub(crate) fn state(&self) -> State {
-        *self.shared.state.borrow()
+    pub(crate) fn state(&self) -> SessionState {
+        *self.pipeline.state.borrow()
     }
 
     pub(crate) fn has_ended(&self) -> bool {
-        self.state() == State::Ended
+        self.state() == SessionState::Ended
     }
 
-    pub(crate) fn states(&self) -> watch::Receiver<State> {
-        self.shared.state.subscribe()
+    pub(crate) fn states(&self) -> watch::Receiver<SessionState> {
+        self.pipeline.state.subscribe()
     }
 
     /// Waits until the session has reconnected or ended.
@@ -212,17 +212,17 @@ impl Session {
     /// # Errors
     /// Returns `Unavailable` after `dial_timeout`.
     pub(crate) async fn reconnected(&self) -> Result<()> {
-        if self.state() != State::Disconnected {
+        if self.state() != SessionState::Disconnected {
             return Ok(());
         }
-        let dialer = &self.shared.dialer;
+        let dialer = &self.pipeline.dialer;
         let waiting = async {
             let mut states = self.states();
-            let changed = states.wait_for(|state| *state != State::Disconnected);
+            let changed = states.wait_for(|state| *state != SessionState::Disconnected);
             if tokio::time::timeout(dialer.timeout(), changed).await.is_ok() {
                 return Ok(());
             }
-            let failure = self.shared.queue.lock().failure.as_ref().map(SharedError::error);
+            let failure = self.pipeline.queue.lock().failure.as_ref().map(SharedError::error);
             let cause = dialer.lookups.unanswered(1, dialer.timeout() / 2).map(Error::from).or(failure);
             Err(disconnected(dialer.timeout(), cause.as_ref()))
         };
@@ -233,7 +233,7 @@ impl Session {
     /// Returns when the newest request was sent that the server has answered by `time`, on the present connection. The handshake
     /// always counts, because it goes through the leader.
     pub(crate) fn heard_by(&self, time: Instant) -> Option<Instant> {
-        let queue = self.shared.queue.lock();
+        let queue = self.pipeline.queue.lock();
         queue.answers.iter().rfind(|answer| answer.answered <= time).map(|answer| answer.sent).or(queue.greeted)
     }
 
@@ -243,7 +243,7 @@ impl Session {
         encode: impl FnOnce(&mut Writer<'_>),
         decode: fn(&Frame) -> Result<T, Cause>,
     ) -> Reply<T> {
-        self.shared.push(&mut self.shared.queue.lock(), op, encode, decode)
+        self.pipeline.push(&mut self.pipeline.queue.lock(), op, encode, decode)
     }
 }
 
@@ -283,7 +283,7 @@ impl Queue {
     }
 }
 
-impl Shared {
+impl Pipeline {
     /// Queues a request. `queue` is this session's.
     pub(super) fn push<T>(
         &self,
@@ -314,11 +314,11 @@ impl Shared {
     fn connect(&self, dialed: &Dialed) {
         let mut queue = self.queue.lock();
         *queue = Queue { greeted: Some(dialed.link.greeted), identities: dialed.link.identities, ..Queue::default() };
-        self.state.send_replace(State::Connected);
+        self.state.send_replace(SessionState::Connected);
     }
 
     /// Fails the pending requests and ends the watches. Returns when the connection last received anything.
-    fn disconnect(&self, state: State) -> Option<Instant> {
+    fn disconnect(&self, state: SessionState) -> Option<Instant> {
         let mut queue = self.queue.lock();
         let old = std::mem::take(&mut *queue);
         self.state.send_replace(state);
@@ -402,7 +402,7 @@ impl Shared {
 
 /// The task of a session.
 struct Driver {
-    shared: Arc<Shared>,
+    pipeline: Arc<Pipeline>,
     endpoints: Vec<Endpoint>,
     closed: oneshot::Receiver<()>,
     /// The newest transaction that the session has seen. A server that lacks it refuses to resume the session.
@@ -412,7 +412,7 @@ struct Driver {
 impl Drop for Driver {
     /// This also runs if the runtime shuts down.
     fn drop(&mut self) {
-        self.shared.disconnect(State::Ended);
+        self.pipeline.disconnect(SessionState::Ended);
     }
 }
 
@@ -424,12 +424,12 @@ impl Driver {
             if !self.serve(link).await {
                 return;
             }
-            let heard = self.shared.disconnect(State::Disconnected).unwrap_or_else(Instant::now);
-            self.shared.dialer.leave(&place);
+            let heard = self.pipeline.disconnect(SessionState::Disconnected).unwrap_or_else(Instant::now);
+            self.pipeline.dialer.leave(&place);
             // By then the servers have ended the session, unless they have restarted.
             let expired = heard + greeting.timeout / 5 * 7;
             let hello = Hello::resume(greeting, self.zxid);
-            let resuming = timeout_at(expired, resume(&self.shared, &self.endpoints, &hello));
+            let resuming = timeout_at(expired, resume(&self.pipeline, &self.endpoints, &hello));
             dialed = tokio::select! {
                 biased;
                 _ = &mut self.closed => return,
@@ -438,40 +438,40 @@ impl Driver {
                     Ok(None) | Err(_) => return,
                 },
             };
-            self.shared.connect(&dialed);
+            self.pipeline.connect(&dialed);
         }
     }
 
     /// Runs one connection. Returns whether the session may continue on another.
     async fn serve(&mut self, link: link::Link) -> bool {
-        let shared = &self.shared;
+        let pipeline = &self.pipeline;
         let (mut reading, mut writing) = tokio::io::split(link.stream);
         let mut is_closed = false;
         let closing = async {
             let _ = (&mut self.closed).await;
             is_closed = true;
-            let reply = shared.push(&mut shared.queue.lock(), op::CLOSE_SESSION, |_| (), nothing);
+            let reply = pipeline.push(&mut pipeline.queue.lock(), op::CLOSE_SESSION, |_| (), nothing);
             let _ = reply.await;
         };
         let has_expired = tokio::select! {
             biased;
-            Err(cause) = shared.receive(&mut reading, link.incoming, &mut self.zxid) => cause == Cause::SessionExpired,
+            Err(cause) = pipeline.receive(&mut reading, link.incoming, &mut self.zxid) => cause == Cause::SessionExpired,
             () = closing => false,
-            _ = shared.send(&mut writing) => false,
-            () = shared.until_silent() => false,
+            _ = pipeline.send(&mut writing) => false,
+            () = pipeline.until_silent() => false,
         };
         !has_expired && !is_closed
     }
 }
 
 /// Dials until a server resumes the session. Returns `None` if it has expired.
-async fn resume(shared: &Shared, endpoints: &[Endpoint], hello: &Hello) -> Option<Dialed> {
+async fn resume(pipeline: &Pipeline, endpoints: &[Endpoint], hello: &Hello) -> Option<Dialed> {
     let mut backoff = backoff();
     loop {
-        match shared.dialer.dial(endpoints, hello).await {
+        match pipeline.dialer.dial(endpoints, hello).await {
             Ok(dialed) => return Some(dialed),
             Err(error) if error == ErrorKind::LeaseNotFound => return None,
-            Err(error) => shared.queue.lock().failure = Some(SharedError::new(error)),
+            Err(error) => pipeline.queue.lock().failure = Some(SharedError::new(error)),
         }
         backoff.pause().await;
     }

@@ -11,7 +11,7 @@ use tokio::sync::mpsc::error::TryRecvError;
 
 use super::codec::{Frame, Writer};
 use super::requests::{data, nothing, op};
-use super::session::{Queue, Reply, Session, Shared};
+use super::session::{Pipeline, Queue, Reply, Session};
 use crate::error::Cause;
 use crate::znode::{Stat, path};
 
@@ -66,7 +66,7 @@ impl Watches {
 
 /// The events of a znode and its descendants. An event arrives before any reply that shows its change.
 pub(crate) struct Watcher {
-    session: Weak<Shared>,
+    session: Weak<Pipeline>,
     path: String,
     /// Whether the server keeps the watch until it is removed.
     is_persistent: bool,
@@ -76,17 +76,17 @@ pub(crate) struct Watcher {
 impl Session {
     /// Begins to watch. The watcher is complete once the reply has arrived.
     pub(crate) fn watch(&self, path: &str) -> (Watcher, Reply<()>) {
-        let mut queue = self.shared.queue.lock();
+        let mut queue = self.pipeline.queue.lock();
         let encode = |out: &mut Writer<'_>| _ = out.string(path).int(PERSISTENT_RECURSIVE);
-        (self.watcher(&mut queue, path, true), self.shared.push(&mut queue, op::ADD_WATCH, encode, nothing))
+        (self.watcher(&mut queue, path, true), self.pipeline.push(&mut queue, op::ADD_WATCH, encode, nothing))
     }
 
     /// Reads a znode, and watches for its next change. Unlike `exists`, this leaves no watch on the server if the znode is missing.
     pub(crate) fn watch_once(&self, path: &str) -> (Watcher, Reply<Stat>) {
-        let mut queue = self.shared.queue.lock();
+        let mut queue = self.pipeline.queue.lock();
         let encode = |out: &mut Writer<'_>| _ = out.string(path).flag(true);
         let decode = |frame: &Frame| data(&mut frame.body()?).map(|(_, stat)| stat);
-        (self.watcher(&mut queue, path, false), self.shared.push(&mut queue, op::GET_DATA, encode, decode))
+        (self.watcher(&mut queue, path, false), self.pipeline.push(&mut queue, op::GET_DATA, encode, decode))
     }
 
     fn watcher(&self, queue: &mut Queue, path: &str, is_persistent: bool) -> Watcher {
@@ -94,12 +94,12 @@ impl Session {
         if queue.is_connected() {
             queue.watches.0.entry(path.to_owned()).or_default().push(sender);
         }
-        Watcher { session: Arc::downgrade(&self.shared), path: path.to_owned(), is_persistent, events }
+        Watcher { session: Arc::downgrade(&self.pipeline), path: path.to_owned(), is_persistent, events }
     }
 
     /// Returns how many paths the session watches.
     pub(crate) fn watched_paths(&self) -> usize {
-        self.shared.queue.lock().watches.0.len()
+        self.pipeline.queue.lock().watches.0.len()
     }
 }
 
