@@ -131,6 +131,7 @@ impl Ensemble {
         }
     }
 
+    /// Commits a batch. If it has a lease, `client` must be that lease's session. A batch has at most one lease.
     pub(crate) async fn write(&self, client: &Client, batch: &Batch, listed: Option<&str>) -> Result<Written> {
         let mut parents = Parents::default();
         let written = self.write_in_rounds(client, batch, listed, &mut parents).await?;
@@ -331,7 +332,8 @@ impl Ensemble {
             let is_write = |step: &Step| step.role == Role::Op(index) && !matches!(step.act, Act::Check(_));
             let stat = steps.iter().zip(stats).rfind(|(step, _)| is_write(step)).and_then(|(_, stat)| *stat);
             // The reply to a create has no `Stat`.
-            let stat = Stat { mzxid: zxid, ..stat.unwrap_or(Stat { czxid: zxid, ..Stat::default() }) };
+            let mut stat = stat.unwrap_or(Stat { czxid: zxid, ..Stat::default() });
+            stat.mzxid = zxid;
             let owner = (stat.ephemeral_owner != 0).then_some(LeaseId::Number(stat.ephemeral_owner));
             let entry = stat.entry(key.clone(), value.clone(), lease.clone().or(owner));
             Ok(OpResult::Put { entry, previous })

@@ -70,7 +70,7 @@ async fn conditions_hold_while_a_directorys_version_turns_negative() {
     assert_eq!(*kv.put("k", "2").if_unchanged(&first).await.unwrap_err().kind(), ErrorKind::Modified);
 }
 
-/// The server stops counting at `i32::MAX`, so a probe could no longer detect a recreated key.
+/// The server stops counting at `i32::MAX`, so a count check could no longer detect a recreated key.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs: zookeeper; run: gate"]
 async fn a_directory_whose_count_is_exhausted_refuses_conditions_with_the_way_out() {

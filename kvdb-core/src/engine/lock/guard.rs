@@ -31,7 +31,8 @@ use crate::types::{Attachment, LockPurpose};
 use crate::{CallOptions, Capabilities, Error, ErrorKind, Fence, Key, KvPair, Kvdb, Operation, Result, Revision};
 
 /// How long a lock is held before its key is watched. Many locks are held for only a few round trips, and a watch would
-/// add two more. A loss during this period is reported up to 50 ms late, but the fence rejects writes immediately.
+/// add two more: 16 tasks that each make one write under a lock then take 1.1 to 1.7 times as long on a server. A loss during this
+/// period is reported up to 50 ms late, but the fence rejects writes immediately.
 pub(super) const UNWATCHED: Duration = Duration::from_millis(50);
 
 /// A guard that holds a distributed lock until the lock is released or lost, or the guard is dropped.
@@ -339,7 +340,7 @@ fn lost() -> Error {
 }
 
 /// Newly acquired locks that are not watched yet, oldest first. A single task starts each lock's watch after
-/// [`UNWATCHED`], so a lock that is released sooner needs no task.
+/// [`UNWATCHED`], so a lock that is released sooner needs no task. In memory, a task for each lock takes 1.4 times as long.
 #[derive(Debug, Default)]
 pub(super) struct Recent(Mutex<RecentLocks>);
 

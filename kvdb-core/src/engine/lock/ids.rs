@@ -1,8 +1,9 @@
 //! Allocates waiter ids. An id is reused once the store has confirmed that its waiter has left. If the store loses that
 //! write, the next waiter with the id finds the old key, deletes it, and takes another id.
 //!
-//! A store with [`LockQueues`](crate::backend::LockQueues) gets a new id each time. Elsewhere, reuse matters because a store with history keeps deleted keys in its index, and has to skip them when listing a
-//! queue. On etcd, after 1,500 acquisitions, acquiring a lock took 160 us longer with fresh ids than with a reused id.
+//! A store with history keeps deleted keys in its index, and has to skip them when it lists a queue. With fresh ids, 5,000 turns of one
+//! lock take 1.6 times as long on a local etcd, and 2.9 times as long in memory. A store with [`LockQueues`](crate::backend::LockQueues)
+//! gets a new id each time.
 
 use std::ops::Bound;
 
