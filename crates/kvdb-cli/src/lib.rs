@@ -37,5 +37,4 @@ mod terminal;
 mod two_stores;
 
 pub use failure::Failure;
-pub use files::import_directory;
 pub use run::{check_arguments, run};

@@ -1,6 +1,6 @@
 //! Writes many keys into a store.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::SystemTime;
 
 use indicatif::ProgressBar;
@@ -8,11 +8,9 @@ use kvdb::internal::create_copies;
 use kvdb::prelude::*;
 use kvdb::recipes::{LeasedKeys, Lifetime};
 
-use super::scan::{Scan, Selection, scan};
 use super::{Expiry, shown, text_of};
 use crate::failure::Failure;
 use crate::input;
-use crate::key;
 
 /// The most keys in one transaction.
 const BATCH_KEYS: usize = 1_000;
@@ -42,7 +40,7 @@ impl Item {
     }
 
     /// Returns how the key would be written to `kv` now.
-    pub(crate) fn lifetime<K: Kvdb + ?Sized>(&self, kv: &K) -> Lifetime {
+    pub(crate) fn lifetime(&self, kv: &Handle) -> Lifetime {
         match self.expiry {
             Expiry::Never => Lifetime::Permanent,
             Expiry::Unknown => Lifetime::Impossible("the file does not say when it does"),
@@ -83,8 +81,8 @@ impl Item {
 ///
 /// # Errors
 /// Fails if a file cannot be read or a transaction fails. Earlier transactions are not rolled back.
-pub(crate) async fn load<K: Kvdb + ?Sized>(
-    kv: &K,
+pub(crate) async fn load(
+    kv: &Handle,
     items: impl Iterator<Item = Result<Item, Failure>>,
     replace: bool,
     progress: &ProgressBar,
@@ -112,7 +110,7 @@ pub(crate) async fn load<K: Kvdb + ?Sized>(
     Ok((keys, bytes))
 }
 
-async fn write<K: Kvdb + ?Sized>(kv: &K, batch: &[KvPair], replace: bool) -> Result<u64, Failure> {
+async fn write(kv: &Handle, batch: &[KvPair], replace: bool) -> Result<u64, Failure> {
     let written = if replace { kv.import(batch).await } else { create_copies(kv, batch).await };
     match written {
         // The keys did not exist when they were compared, but another process has created one since.
@@ -123,21 +121,4 @@ async fn write<K: Kvdb + ?Sized>(kv: &K, batch: &[KvPair], replace: bool) -> Res
         }
         written => Ok(written?),
     }
-}
-
-/// Writes every file below a directory as a key, as `kvdb import --all` does. Returns the number of keys. Links that lead out of
-/// the directory are an error.
-///
-/// # Errors
-/// Fails without writing anything if a file cannot be a key. Also fails on a file read error or a store error.
-pub async fn import_directory<K: Kvdb + ?Sized>(kv: &K, directory: &Path) -> Result<u64, Failure> {
-    let Scan { mut items, bad, .. } = scan(directory, &Selection { all: true, ..Selection::default() })?;
-    if let Some(bad) = bad.first() {
-        return Err(Failure::Refused {
-            kind: "BadNames",
-            message: format!("{}: {}", key::shown(&bad.name), bad.error),
-        });
-    }
-    items.sort_by(|one, other| one.key.cmp(&other.key));
-    Ok(load(kv, items.into_iter().map(Ok), true, &ProgressBar::hidden()).await?.0)
 }

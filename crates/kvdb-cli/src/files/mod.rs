@@ -15,7 +15,6 @@ use std::path::Path;
 
 pub(crate) use compare::{Compared, Extent, compare};
 pub(crate) use exclude::Exclude;
-pub use import::import_directory;
 pub(crate) use import::{Item, Source, load};
 pub(crate) use leased::{EqualLeased, Expiry, Leased, LeasedFlags, cannot_expire};
 pub(crate) use name::refusal;

@@ -23,7 +23,7 @@ pub(crate) struct BadName {
 }
 
 /// Which files of a directory are imported.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Selection<'a> {
     /// Whether to follow links that lead out of the directory.
     pub(crate) follow_links: bool,

@@ -68,7 +68,13 @@ fn a_directory_is_imported_and_exported_without_changes() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let from_memory = runtime.block_on(async {
         let kv = kvdb::connect("mem:").await.unwrap();
-        kvdb_cli::import_directory(&kv, &tree).await.unwrap();
+        for entry in walkdir::WalkDir::new(&tree).follow_links(true) {
+            let file = entry.unwrap().into_path();
+            if file.is_file() {
+                let key = file.strip_prefix(&tree).unwrap().to_str().unwrap();
+                kv.put(key, std::fs::read(&file).unwrap()).await.unwrap();
+            }
+        }
         values(kv.deserialize(&kv.serialize().await.unwrap()).unwrap())
     });
     assert_eq!(from_file.len() as u64, imported["imported"].as_u64().unwrap());
