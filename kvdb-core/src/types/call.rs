@@ -49,7 +49,14 @@ impl Info {
     /// Returns whether the backend reports the detail with this name.
     #[must_use]
     pub fn has_detail(&self, name: &str) -> bool {
-        self.details.iter().any(|(known, _)| *known == name)
+        self.detail(name).is_some()
+    }
+
+    /// Returns the text of the detail with this name.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn detail(&self, name: &str) -> Option<&str> {
+        self.details.iter().find(|(known, _)| *known == name).map(|(_, text)| text.as_str())
     }
 
     /// Returns the name under which the handle stores and lists a key. This only differs from `name` if the

@@ -50,7 +50,7 @@ impl Status {
         let out = context.out;
         if !kv.capabilities().contains(Capabilities::MEMBERS) {
             kv.get("ready").timeout(self.within).await?;
-            if let Some((_, advice)) = kv.info().details.iter().find(|(name, _)| *name == details::ADVICE) {
+            if let Some(advice) = kv.info().detail(details::ADVICE) {
                 note(advice);
             }
             return out.print(

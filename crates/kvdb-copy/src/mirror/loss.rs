@@ -12,7 +12,7 @@ use kvdb_core::portworx::DetailedError;
 use kvdb_core::{Error, ErrorKind, Event, GetOptions, Kvdb as _, KvdbExt as _, Result, Revision};
 
 use super::follow::present;
-use super::position::{Position, Witness, detail};
+use super::position::{Position, Witness};
 use super::replay::Replay;
 use super::route::Route;
 
@@ -116,7 +116,7 @@ pub(super) async fn since(route: &Route, progress: Progress) -> Result<Option<St
         return Ok(Some(went_back(copied, now)));
     }
     // The request above has refreshed the store's details. At revision 1, the store did not exist yet.
-    let created = detail(&from.info(), details::CREATED_REVISION).and_then(|created| created.parse::<u64>().ok());
+    let created = from.info().detail(details::CREATED_REVISION).and_then(|created| created.parse::<u64>().ok());
     let is_new = copied.get() > 1 && created.is_some_and(|created| created > copied.get());
     if is_new {
         return Ok(Some("the source has lost its data and was created again".to_owned()));

@@ -109,7 +109,7 @@ impl Selection {
             Compat::Portworx => "portworx",
         };
         Self {
-            keyspace: detail(info, details::KEYSPACE).unwrap_or_default().to_owned(),
+            keyspace: info.detail(details::KEYSPACE).unwrap_or_default().to_owned(),
             compat: compat.to_owned(),
             directory,
         }
@@ -159,7 +159,7 @@ impl Position {
 /// Returns a source's identity, based on its store id or, failing that, its endpoints. Returns `None` if it has
 /// neither, in which case no stored position can be trusted.
 pub(super) fn identity(info: &Info) -> Option<String> {
-    let place = match (detail(info, details::STORE), detail(info, details::ENDPOINTS)) {
+    let place = match (info.detail(details::STORE), info.detail(details::ENDPOINTS)) {
         (Some(store), _) => store.to_owned(),
         (None, Some(endpoints)) => {
             let mut endpoints: Vec<&str> = endpoints.split(',').collect();
@@ -169,10 +169,6 @@ pub(super) fn identity(info: &Info) -> Option<String> {
         (None, None) => return None,
     };
     Some(format!("{} {place} {}", info.backend, info.domain))
-}
-
-pub(super) fn detail<'a>(info: &'a Info, name: &str) -> Option<&'a str> {
-    info.details.iter().find(|(known, _)| *known == name).map(|(_, detail)| detail.as_str())
 }
 
 #[cfg(test)]

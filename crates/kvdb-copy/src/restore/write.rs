@@ -181,7 +181,7 @@ struct Epoch {
 
 impl Epoch {
     fn of(kv: &Handle) -> Self {
-        let name = kv.info().details.into_iter().find_map(|(name, value)| (name == details::EPOCH).then_some(value));
+        let name = kv.info().detail(details::EPOCH).map(str::to_owned);
         Self { number: kv.engine().recovery().map(|recovery| recovery.epoch), name }
     }
 }
