@@ -1,14 +1,21 @@
 //! What kvdb's own crates need beyond the public API. Any release can change or remove these items.
 
+use std::any::Any;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+pub use crate::engine::for_recipes::directory;
+pub use crate::ext::dump::milliseconds;
 use crate::ext::many;
 use crate::ext::writer::Expected;
 pub use crate::monitor::{Monitor, Report};
 use crate::registry::BackendFactory;
-pub use crate::types::stable_hash;
-use crate::{Engine, Error, ErrorKind, Handle, KvPair, Kvdb, LeasedKeys, ListOptions, Options, Result, Revision};
+pub use crate::types::{Slashes, stable_hash};
+use crate::{
+    Engine, Error, ErrorKind, Event, Handle, KvPair, Kvdb, KvdbExt as _, LeasedKeys, ListOptions, MemberInfo, Options,
+    Result, Revision,
+};
 
 /// The engine's random numbers, which the simulator seeds.
 pub mod random {
@@ -86,4 +93,48 @@ pub async fn release_locks(kv: &Handle) {
 /// Keeps an option's name out of messages, because it may be part of a secret.
 pub fn conceal_option(options: &mut Options, name: &str) {
     options.concealed.insert(name.to_owned());
+}
+
+/// Returns the first string that sorts after all keys below a directory, whose name ends with a slash. Returns `None` for
+/// `""`, the whole domain.
+#[must_use]
+pub fn directory_end(directory: &str) -> Option<String> {
+    // In byte order, `0` follows `/`.
+    directory.strip_suffix('/').map(|name| format!("{name}0"))
+}
+
+/// Returns the name that the command and the web page show for an event.
+#[must_use]
+pub const fn event_name(event: &Event) -> &'static str {
+    match event {
+        Event::Put(_) => "put",
+        Event::Delete(_) => "delete",
+        Event::Expire(_) => "expire",
+        Event::Progress(_) => "progress",
+        Event::Synced(_) => "synced",
+        Event::Resynced { .. } => "resynced",
+    }
+}
+
+/// Returns whether a cluster has a leader, and more than half of its voters are healthy.
+///
+/// If not, it can still have a quorum, because a member votes even if it has an alarm or is unreachable from here.
+/// [`serves_reads`] finds that out.
+#[must_use]
+pub fn has_healthy_majority(members: &BTreeMap<u64, MemberInfo>) -> bool {
+    let voters = members.values().filter(|member| !member.learner);
+    let healthy = voters.clone().filter(|member| member.healthy).count();
+    members.values().any(|member| member.leader) && healthy > voters.count() / 2
+}
+
+/// Returns whether a linearizable read gets a reply, which requires a quorum. Permissions are checked only after that.
+pub async fn serves_reads(kv: &Handle, within: Duration) -> bool {
+    kv.get("ready").timeout(within).await.err().is_none_or(|error| error == ErrorKind::PermissionDenied)
+}
+
+/// Returns the message of a panic that was caught.
+#[must_use]
+pub fn panic_text(panic: &(dyn Any + Send)) -> &str {
+    let formatted = panic.downcast_ref::<String>().map(String::as_str);
+    formatted.or(panic.downcast_ref().copied()).unwrap_or("no message")
 }

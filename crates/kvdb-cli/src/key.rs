@@ -6,6 +6,8 @@ use kvdb::{Handle, Kvdb as _, key_text};
 
 use crate::failure::Failure;
 
+/// The prefix of all keys below a directory: its name and a slash, or nothing for the whole domain.
+pub(crate) use kvdb::internal::directory;
 /// A key as every command prints it, in JSON too.
 pub(crate) use kvdb::key_text::escape as shown;
 
@@ -36,12 +38,6 @@ pub(crate) fn require_directory(kv: &Handle, name: &str) -> Result<(), Failure> 
         return Err(Failure::Usage(message));
     }
     Ok(())
-}
-
-/// The prefix of all keys below a directory: its name and a slash, or nothing for the whole domain.
-pub(crate) fn directory(name: &str) -> String {
-    let slash = if name.is_empty() || name.ends_with('/') { "" } else { "/" };
-    format!("{name}{slash}")
 }
 
 /// How many keys [`examples`] names.

@@ -10,6 +10,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use indicatif::HumanCount;
 use kvdb::KvPair;
+pub(crate) use kvdb::internal::milliseconds;
 use kvdb::key_text::visible;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde_json::{Value, json};
@@ -178,11 +179,6 @@ pub(crate) fn note_line(text: &str) -> String {
 /// A number of keys: `1 key`, `1,204 keys`.
 pub(crate) fn count_keys(count: u64) -> String {
     format!("{} {}", HumanCount(count), if count == 1 { "key" } else { "keys" })
-}
-
-/// Converts a duration to milliseconds for JSON output.
-pub(crate) fn milliseconds(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Sets a field of a JSON object.

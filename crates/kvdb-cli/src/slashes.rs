@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use kvdb::internal::Slashes;
 use kvdb::prelude::*;
 use kvdb::{Handle, ListOptions, Target};
 
@@ -63,7 +64,7 @@ impl Subject {
 
 /// Removes leading, trailing and repeated slashes.
 fn trim(name: &str) -> String {
-    name.split('/').filter(|part| !part.is_empty()).collect::<Vec<_>>().join("/")
+    Slashes::Trim.name(name).into_owned()
 }
 
 /// Opens the store, and gives the hint if it applies. Names without stray slashes cost no read.

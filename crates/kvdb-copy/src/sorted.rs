@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use std::ops::Bound;
 
 use kvdb_core::for_recipes::{directory, with};
+use kvdb_core::internal::directory_end;
 use kvdb_core::{Error, ErrorKind, KvPair, Kvdb, ListOptions, Pages, Result, Retry, Revision, Target, key_text};
 
 /// Lists the keys below a directory in order, one page at a time, so memory use is bounded.
@@ -28,8 +29,7 @@ impl<'a> Sorted<'a> {
     /// Lists the keys below `prefix` as they are now.
     pub(crate) fn new(kv: &'a dyn Kvdb, prefix: &str) -> Self {
         let start = stored_directory(kv, prefix);
-        // In byte order, `0` follows `/`.
-        let end = start.strip_suffix('/').map(|name| format!("{name}0"));
+        let end = directory_end(&start);
         let options = with!(ListOptions::default(), has_listed_bounds = true);
         let queue = VecDeque::new();
         Self { kv, start, end, after: None, options, pages: None, queue, ended: false, revision: Revision::ZERO }

@@ -4,6 +4,7 @@ use std::ops::Bound;
 
 use axum::Json;
 use axum::extract::{Query, State};
+use kvdb::internal::directory_end;
 use kvdb::key_text::{escape, to_bytes};
 use kvdb::prelude::*;
 use kvdb::{ListOptions, Target};
@@ -43,11 +44,6 @@ pub(crate) async fn keys(State(app): AppState, Query(browse): Query<Browse>) -> 
     Ok(Json(json!({ "keys": keys, "next": next.as_deref().map(escape) })))
 }
 
-/// Returns the first string that sorts after all keys below `directory`.
-fn after(directory: &str) -> Option<String> {
-    directory.strip_suffix('/').map(|name| format!("{name}0"))
-}
-
 /// Returns the entries of a page, and the first one of the next page.
 async fn entries(
     kv: &Handle,
@@ -57,7 +53,8 @@ async fn entries(
 ) -> Result<(Vec<String>, Option<String>)> {
     // A store without past revisions reads all names for every listing, so send it only one request.
     let can_skip = search.is_none() && kv.capabilities().contains(Capabilities::REVISION_READS);
-    let (mut entries, end) = (Vec::<String>::new(), after(directory));
+    let end = directory_end(directory);
+    let mut entries = Vec::<String>::new();
     for _ in 0..REQUESTS {
         let mut options = ListOptions::default();
         (options.keys_only, options.limit) = (true, can_skip.then_some(NAMES));
@@ -87,7 +84,7 @@ async fn entries(
         }
         let Some(last) = last.filter(|_| can_skip && read >= NAMES) else { return Ok((entries, None)) };
         // Skip the rest of a large directory.
-        from = after(entry_of(directory, &last)).unwrap_or(last);
+        from = directory_end(entry_of(directory, &last)).unwrap_or(last);
     }
     let next = entries.pop();
     Ok((entries, next))

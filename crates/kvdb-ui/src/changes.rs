@@ -6,6 +6,7 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::{Query, State};
 use futures_util::TryStreamExt as _;
+use kvdb::internal::event_name;
 use kvdb::key_text::escape;
 use kvdb::prelude::*;
 use kvdb::recipes::LockInspector;
@@ -116,13 +117,9 @@ impl Changes {
         let mut changes = kv.watch_tree("").expiries().await?;
         self.report(|log| &mut log.unwatched, None);
         self.push(reload());
-        while let Some(event) = changes.next().await {
-            let (kind, pair) = match event? {
-                Event::Put(pair) => ("put", pair),
-                Event::Delete(pair) => ("delete", pair),
-                Event::Expire(pair) => ("expire", pair),
-                _ => continue,
-            };
+        while let Some(event) = changes.next().await.transpose()? {
+            let Some(pair) = event.pair() else { continue };
+            let kind = event_name(&event);
             self.push(json!({ "event": kind, "key": escape(&pair.key), "revision": pair.modified_index.to_string() }));
         }
         Ok(())

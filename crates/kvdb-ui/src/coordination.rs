@@ -1,9 +1,11 @@
 //! Locks, and the members of a cluster.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use axum::Json;
 use axum::extract::{Query, State};
+use kvdb::internal::{has_healthy_majority, serves_reads};
 use kvdb::key_text::escape;
 use kvdb::prelude::*;
 use kvdb::recipes::{LockInspector, LockState};
@@ -65,7 +67,7 @@ pub(crate) async fn break_lock(State(app): AppState, Query(Held { key, token }):
 
 /// The members of a store, and whether they have a quorum by the rule of `kvdb status`.
 pub(crate) struct Cluster {
-    members: Vec<MemberInfo>,
+    members: BTreeMap<u64, MemberInfo>,
     pub(crate) has_quorum: bool,
 }
 
@@ -73,16 +75,12 @@ impl Cluster {
     /// Returns `None` for a store without members.
     pub(crate) async fn of(kv: &Handle) -> Result<Option<Self>> {
         let request = AdminRequest::ListMembers { within: Some(WITHIN) };
-        let members: Vec<_> = match kv.admin_opts(request, CallOptions::default()).await {
-            Ok(AdminReply::Members(members)) => members.into_values().collect(),
+        let members = match kv.admin_opts(request, CallOptions::default()).await {
+            Ok(AdminReply::Members(members)) => members,
             Err(error) if !matches!(error.kind(), ErrorKind::Unsupported(_)) => return Err(error),
             _ => return Ok(None),
         };
-        let voters = members.iter().filter(|member| !member.learner);
-        let has_majority = voters.clone().filter(|member| member.healthy).count() > voters.count() / 2;
-        // A member still votes if it has an alarm or is unreachable from here. A linearizable read proves a quorum.
-        let has_quorum = (has_majority && members.iter().any(|member| member.leader))
-            || kv.get("ready").timeout(WITHIN).await.err().is_none_or(|error| error == ErrorKind::PermissionDenied);
+        let has_quorum = has_healthy_majority(&members) || serves_reads(kv, WITHIN).await;
         Ok(Some(Self { members, has_quorum }))
     }
 }
@@ -107,5 +105,5 @@ pub(crate) async fn members(State(app): AppState) -> Reply {
             "latency_ms": member.latency.map(|latency| latency.as_secs_f64() * 1e3),
         })
     };
-    Ok(Json(json!({ "members": members.iter().map(member).collect::<Value>(), "quorum": has_quorum })))
+    Ok(Json(json!({ "members": members.values().map(member).collect::<Value>(), "quorum": has_quorum })))
 }

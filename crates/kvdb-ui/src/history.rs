@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::extract::{Query, State};
+use kvdb::internal::event_name;
 use kvdb::prelude::*;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -79,11 +80,6 @@ impl<'e> Content<'e> {
 fn change(previous: Option<&Event>, event: &Event) -> Value {
     let before = previous.map_or(Content::Absent, Content::after);
     let after = Content::after(event);
-    let kind = match event {
-        Event::Put(_) => "put",
-        Event::Expire(_) => "expire",
-        _ => "delete",
-    };
     let previous = match before {
         Content::Absent => "absent",
         Content::Text(_) => "text",
@@ -96,7 +92,7 @@ fn change(previous: Option<&Event>, event: &Event) -> Value {
         _ => None,
     };
     json!({
-        "event": kind,
+        "event": event_name(event),
         "revision": event.pair().map(|pair| pair.modified_index.to_string()),
         "previous": previous,
         "diff": (!matches!(after, Content::NotText)).then(|| diff(before.text(), after.text(), HISTORY_TIMEOUT)),

@@ -36,7 +36,7 @@ pub(crate) async fn read(State(app): AppState, Query(Named { key }): Query<Named
         "created": pair.created_index.to_string(),
         "revision": pair.modified_index.to_string(),
         "lease": pair.lease.as_ref().map(ToString::to_string),
-        "remaining_ms": time_left(&app.kv, &pair).await.map(|left| u64::try_from(left.as_millis()).unwrap_or(u64::MAX)),
+        "remaining_ms": time_left(&app.kv, &pair).await.map(kvdb::internal::milliseconds),
     })))
 }
 

@@ -20,6 +20,7 @@ use std::mem::DropGuard;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
+use kvdb_core::internal::panic_text;
 use kvdb_core::{
     Error, ErrorKind, Event, Handle, IntoValue, KvPair, Kvdb as _, KvdbExt, LockGuard, Options, Result, Snapshot,
     Target, WatchOptions,
@@ -111,8 +112,7 @@ impl Threads {
         let future = Box::pin(future);
         let thread = std::thread::Builder::new().name("kvdb-wait".to_owned()).spawn(move || runtime.block_on(future));
         thread.map_err(no_threads)?.join().unwrap_or_else(|panic| {
-            let text = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref().copied());
-            let message = format!("the future passed to `wait` panicked: {}", text.unwrap_or("no message"));
+            let message = format!("the future passed to `wait` panicked: {}", panic_text(&*panic));
             Err(Error::new(ErrorKind::Internal, message))
         })
     }

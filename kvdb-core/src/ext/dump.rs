@@ -242,7 +242,9 @@ impl<W: Write> DumpWriter<W> {
     }
 }
 
-fn milliseconds(time: Duration) -> u64 {
+/// Converts a duration to whole milliseconds for JSON.
+#[must_use]
+pub fn milliseconds(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 

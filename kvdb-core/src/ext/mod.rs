@@ -16,7 +16,7 @@ use crate::{
 pub mod builders;
 mod callback;
 mod collector;
-mod dump;
+pub(crate) mod dump;
 pub(crate) mod expiry;
 pub(crate) mod follow;
 mod kept_lease;

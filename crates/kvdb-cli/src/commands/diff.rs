@@ -135,11 +135,11 @@ impl<'a> Operand<'a> {
             if known.iter().any(|known| directory.starts_with(known)) {
                 shared.push(name);
             } else {
-                shared.extend(known.iter().filter(|known| known.starts_with(&directory)).cloned());
+                shared.extend(known.iter().filter(|known| known.starts_with(&*directory)).cloned());
             }
         }
         shared.sort();
-        shared.dedup_by(|next, kept| next.starts_with(&key::directory(kept)));
+        shared.dedup_by(|next, kept| next.starts_with(&*key::directory(kept)));
         if shared.is_empty() {
             let known = key::examples(known).unwrap_or_default();
             return Err(Failure::Usage(format!("the snapshot has only the keys below {known}; compare those")));

@@ -3,6 +3,7 @@ use std::time::Duration;
 
 use clap::Args;
 use kvdb::backend::details;
+use kvdb::internal::{has_healthy_majority, serves_reads};
 use kvdb::prelude::*;
 use kvdb::{Capabilities, Error, ErrorKind, MemberInfo};
 use serde_json::json;
@@ -82,11 +83,6 @@ impl Status {
     }
 }
 
-/// Returns whether a linearizable read gets a reply, which requires a quorum. Permissions are checked only after that.
-async fn serves_reads(kv: &Handle, within: Duration) -> bool {
-    kv.get("ready").timeout(within).await.err().is_none_or(|error| error == ErrorKind::PermissionDenied)
-}
-
 /// Prints the status for a user who may not list the members. A linearizable read succeeds only with a quorum.
 async fn quorum_only(kv: &Handle, denied: Error, out: Output) -> Result<(), Failure> {
     let quorum = match kv.get("ready").await {
@@ -107,10 +103,7 @@ async fn quorum_only(kv: &Handle, denied: Error, out: Output) -> Result<(), Fail
 impl<'m> Health<'m> {
     fn of(members: &'m BTreeMap<u64, MemberInfo>) -> Self {
         let leader = members.values().find(|member| member.leader).map(|member| member.id.as_str());
-        let voters = members.values().filter(|member| !member.learner);
-        let (all, healthy) =
-            voters.fold((0, 0), |(all, healthy), member| (all + 1, healthy + usize::from(member.healthy)));
-        let quorum = leader.is_some() && healthy > all / 2;
+        let quorum = has_healthy_majority(members);
         Self { healthy: quorum && members.values().all(|member| member.healthy), quorum, leader }
     }
 

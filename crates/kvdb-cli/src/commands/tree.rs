@@ -44,7 +44,7 @@ impl Tree {
         context.reads_once = true;
         context.subject = Some(Subject::Directory(self.directory.clone()));
         let kv = context.kv().await?;
-        let prefix = key::directory(&kv.info().stored_name(&self.directory));
+        let prefix = key::directory(&kv.info().stored_name(&self.directory)).into_owned();
         let mut drawing = Drawing::new(prefix, self.depth.unwrap_or(LEVELS), context.out);
         let mut pages = kv.list(&self.directory).pages().await?;
         let mut is_empty = true;

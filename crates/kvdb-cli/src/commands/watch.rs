@@ -5,6 +5,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use kvdb::internal::event_name;
 use kvdb::prelude::*;
 use kvdb::{WatchOptions, WatchStart};
 use serde_json::{Value, json};
@@ -159,7 +160,7 @@ impl Watch {
                 let (now, quiet) = (Instant::now(), self.debounce.unwrap_or_default());
                 let (count, latest) = burst.map_or((0, now + quiet * 10), |burst| (burst.count, burst.latest));
                 burst = Some(Burst {
-                    event: name(&event),
+                    event: event_name(&event),
                     pair: pair.clone(),
                     count: count + 1,
                     due: latest.min(now + quiet),
@@ -204,30 +205,18 @@ struct Burst {
     latest: Instant,
 }
 
-fn name(event: &Event) -> &'static str {
-    match event {
-        Event::Put(_) => "put",
-        Event::Delete(_) => "delete",
-        Event::Expire(_) => "expire",
-        Event::Progress(_) => "progress",
-        Event::Synced(_) => "synced",
-        Event::Resynced { .. } => "resynced",
-        _ => "other",
-    }
-}
-
 pub(super) fn event_json(event: &Event) -> Value {
     let mut json = match event {
         Event::Progress(revision) | Event::Synced(revision) => json!({ "revision": revision }),
         Event::Resynced { revision, complete } => json!({ "revision": revision, "complete": complete }),
         _ => event.pair().map_or_else(|| json!({}), output::pair_json),
     };
-    output::set_field(&mut json, "event", json!(name(event)));
+    output::set_field(&mut json, "event", json!(event_name(event)));
     json
 }
 
 pub(super) fn event_line(event: &Event, out: Output) -> String {
-    let name = name(event);
+    let name = event_name(event);
     match event {
         Event::Put(pair) => {
             let (key, value) = (out.key(&pair.key), output::inline(&pair.value));

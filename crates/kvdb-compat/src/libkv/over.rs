@@ -3,7 +3,7 @@ use kvdb::prelude::*;
 use kvdb::{ErrorKind, Operation};
 
 use super::reader;
-use super::watched::{Watched, directory_of};
+use super::watched::Watched;
 use super::{Events, KVPair, Store};
 
 /// A [`Store`] over any store of `kvdb`.
@@ -121,7 +121,7 @@ impl Store for KvStore {
             return Err(self.not_found(Operation::List, dir));
         }
         let dir = self.kv.info().stored_name(dir);
-        let directory = directory_of(&dir);
+        let directory = kvdb::internal::directory(&dir);
         Ok(names.into_iter().map(|name| format!("{directory}{name}")).collect())
     }
 

@@ -1,15 +1,10 @@
-use std::borrow::Cow;
 use std::ops::Bound;
 
 use kvdb::builders::WatchBuilder;
+use kvdb::internal::{directory, directory_end};
 use kvdb::prelude::*;
 
 use super::KVPair;
-
-/// Returns the prefix of the keys in a directory.
-pub(super) fn directory_of(name: &str) -> Cow<'_, str> {
-    if name.is_empty() || name.ends_with('/') { name.into() } else { format!("{name}/").into() }
-}
 
 /// The watched keys.
 #[derive(Clone, Debug)]
@@ -17,7 +12,7 @@ pub(super) struct Watched {
     pub(super) key: String,
     /// The prefix of the keys below `key`.
     directory: String,
-    /// The exclusive upper bound of the keys below `key`.
+    /// The exclusive upper bound of the keys below `key`. The root needs none.
     end: String,
     /// Whether the keys below `key` are watched.
     below: bool,
@@ -37,9 +32,8 @@ impl Watched {
     }
 
     fn new(key: &str, below: bool, whole: bool) -> Self {
-        let directory = directory_of(key).into_owned();
-        // In byte order, `0` follows `/`.
-        let end = format!("{}0", directory.strip_suffix('/').unwrap_or_default());
+        let directory = directory(key).into_owned();
+        let end = directory_end(&directory).unwrap_or_default();
         Self { key: key.to_owned(), directory, end, below, whole }
     }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use futures_util::FutureExt;
 use kvdb_core::backend::Gate;
 use kvdb_core::for_recipes::{Follow, Keys, Step};
+use kvdb_core::internal::panic_text;
 use kvdb_core::{Capabilities, Error, ErrorKind, Event, Handle, KvPair, Kvdb, Result, Revision};
 
 use super::Published;
@@ -62,8 +63,7 @@ impl<K: Ord + Clone, V: Clone> Publisher<K, V> {
                 Some(step) => step?,
             };
             if let Err(panic) = catch_unwind(AssertUnwindSafe(|| self.take(step))) {
-                let text = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref().copied());
-                let message = format!("`decode` panicked: {}", text.unwrap_or("no message"));
+                let message = format!("`decode` panicked: {}", panic_text(&*panic));
                 return Err(Error::new(ErrorKind::Internal, message));
             }
         }

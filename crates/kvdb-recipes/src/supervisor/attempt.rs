@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::select;
 use kvdb_core::for_recipes::sleep;
+use kvdb_core::internal::panic_text;
 use kvdb_core::{Error, Result};
 use tokio::task::coop::unconstrained;
 use tokio::time::Instant;
@@ -75,10 +76,7 @@ impl Supervisor<'_> {
             self.note_poll(began.elapsed());
             polled
         });
-        timed.await.unwrap_or_else(|panic| {
-            let text = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref().copied());
-            Err(format!("the work panicked: {}", text.unwrap_or("no message")).into())
-        })
+        timed.await.unwrap_or_else(|panic| Err(format!("the work panicked: {}", panic_text(&*panic)).into()))
     }
 
     fn note_poll(&self, lasted: Duration) {
