@@ -10,14 +10,8 @@ use serde_json::Value;
 pub(crate) type Reply = Result<Json<Value>, Failure>;
 
 /// An error from the store. Its message contains no secrets.
-#[derive(Debug)]
+#[derive(Debug, derive_more::From)]
 pub(crate) struct Failure(Error);
-
-impl From<Error> for Failure {
-    fn from(error: Error) -> Self {
-        Self(error)
-    }
-}
 
 impl IntoResponse for Failure {
     fn into_response(self) -> Response {

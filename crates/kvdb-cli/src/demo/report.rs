@@ -1,7 +1,5 @@
 //! The lines that the demo prints.
 
-use std::fmt;
-
 use kvdb::{Capabilities, Error};
 
 use crate::failure::Failure;
@@ -53,7 +51,8 @@ impl Verdict {
 }
 
 /// The result for one promise.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
+#[display("{:<6}  {promise:<16}  {proof}", verdict.name())]
 pub struct Line {
     /// The name of the promise.
     pub promise: &'static str,
@@ -74,12 +73,6 @@ impl Line {
             },
         };
         Self { promise, verdict, proof }
-    }
-}
-
-impl fmt::Display for Line {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:<6}  {:<16}  {}", self.verdict.name(), self.promise, self.proof)
     }
 }
 

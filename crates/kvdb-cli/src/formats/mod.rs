@@ -221,10 +221,11 @@ fn read_dump(format: Format, from: &mut dyn Read, each: Sink<'_>) -> Result<(), 
 }
 
 /// Why a file cannot be imported.
-#[derive(Debug)]
+#[derive(Debug, derive_more::From)]
 enum Problem {
     Io(io::Error),
     TooLarge(String),
+    #[from]
     Invalid(String),
 }
 
@@ -242,12 +243,6 @@ impl Problem {
 impl From<NotText> for Problem {
     fn from(error: NotText) -> Self {
         Self::Invalid(error.to_string())
-    }
-}
-
-impl From<String> for Problem {
-    fn from(why: String) -> Self {
-        Self::Invalid(why)
     }
 }
 

@@ -20,7 +20,7 @@ const END_ON_DELETE: &str = "end_on_delete";
 /// let typed = KviOptions::new().lock_name("nightly").store(kvdb::Options::new().lock_ttl(Duration::from_secs(30)));
 /// assert_eq!(format!("{by_text:?}"), format!("{typed:?}"));
 /// ```
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, derive_more::From)]
 pub struct KviOptions {
     options: Options,
 }
@@ -102,12 +102,6 @@ impl From<&str> for KviOptions {
 impl From<String> for KviOptions {
     fn from(text: String) -> Self {
         text.as_str().into()
-    }
-}
-
-impl From<Options> for KviOptions {
-    fn from(options: Options) -> Self {
-        Self { options }
     }
 }
 

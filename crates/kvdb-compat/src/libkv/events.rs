@@ -65,6 +65,8 @@ impl fmt::Display for Event {
 
 /// The events of a watch, in order. It replaces the channel of the Go package. It ends after an `ERROR`; dropping it ends the
 /// watch.
+#[derive(derive_more::Debug)]
+#[debug("Events {{ .. }}")]
 pub struct Events(Fuse<BoxStream<'static, Event>>);
 
 impl Events {
@@ -88,11 +90,5 @@ impl Stream for Events {
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Event>> {
         self.0.poll_next_unpin(context)
-    }
-}
-
-impl fmt::Debug for Events {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Events").finish_non_exhaustive()
     }
 }

@@ -1,12 +1,11 @@
 //! The actions and errors of the Go package, with its names.
 #![allow(non_upper_case_globals, reason = "these are the names of the Go package")]
 
-use std::fmt;
-
 use kvdb::{Capabilities, Error, ErrorKind};
 
-/// The kind of an event. The numbers are those of the Go package.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+/// The kind of an event. The numbers and the displayed names are those of the Go package: a set is an update.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, derive_more::Display)]
+#[display(rename_all = "lowercase")]
 #[repr(i32)]
 pub enum Action {
     /// The watch failed. It is the last event (-1).
@@ -14,6 +13,7 @@ pub enum Action {
     /// A key was read. No watch delivers it (0).
     Get = 0,
     /// A key was written. Watches deliver [`Action::Update`] instead (1).
+    #[display("update")]
     Set = 1,
     /// A key was written, whether it existed or not (2).
     Update = 2,
@@ -28,19 +28,6 @@ impl Action {
     #[must_use]
     pub const fn number(self) -> i32 {
         self as i32
-    }
-}
-
-/// Writes the action like the Go package: a set is an update.
-impl fmt::Display for Action {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Error => "error",
-            Self::Get => "get",
-            Self::Set | Self::Update => "update",
-            Self::Delete => "delete",
-            Self::Init => "init",
-        })
     }
 }
 

@@ -347,18 +347,14 @@ impl Drop for Run {
 }
 
 /// Why a pass over the source ended.
+#[derive(derive_more::From)]
 pub(super) enum Stop {
     /// The source cannot be followed from the position: all keys must be compared.
     Compare(MirrorReason),
     /// The source has lost data, and this is the proof.
     Loss(String),
+    #[from]
     Failed(Error),
-}
-
-impl From<Error> for Stop {
-    fn from(error: Error) -> Self {
-        Self::Failed(error)
-    }
 }
 
 /// Converts an error from the source into a `Stop`. A gap in the source's history leads to a comparison.
