@@ -270,9 +270,7 @@ impl Settings {
                 "the user needs a password: write `redis://user:password@host`, or `redis://:password@host` without a user",
             ));
         }
-        if (Duration::from_nanos(1)..Duration::from_millis(100)).contains(&config.recovery_delay) {
-            return Err(invalid("no holder can renew its lock within this `recovery_delay`: use 100ms or more, or 0s"));
-        }
+        kvdb_net::check_recovery_delay(config.recovery_delay)?;
         if config.history_bytes.is_some_and(|bytes| !(1 << 20..=1 << 30).contains(&bytes)) {
             return Err(invalid("invalid `history_bytes`; expected 1048576 (1 MiB) to 1073741824 (1 GiB)"));
         }

@@ -62,6 +62,17 @@ pub fn timeout(options: &Options, default: Duration) -> Result<Duration> {
     })
 }
 
+/// Checks the `recovery_delay` option of a store that can lose writes.
+///
+/// # Errors
+/// Returns `InvalidConfig` if it is shorter than 100 ms, but not zero.
+pub fn check_recovery_delay(delay: Duration) -> Result<()> {
+    if !delay.is_zero() && delay < Duration::from_millis(100) {
+        return Err(invalid("no holder can renew its lock within this `recovery_delay`: use 100ms or more, or 0s"));
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

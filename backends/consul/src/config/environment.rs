@@ -3,11 +3,10 @@
 //!
 //! [1]: https://github.com/hashicorp/consul/blob/01ad3e9e5c327375bf47fef3bb537cb875ff90e0/api/api.go
 
-use std::fs::Metadata;
-
 use kvdb_core::registry::Environment;
 use kvdb_core::{Options, Result, Secret};
-use kvdb_net::{invalid, parse_endpoints, uses_tls};
+use kvdb_net::environment::{flag, may_use_tls, metadata, with_files};
+use kvdb_net::{invalid, parse_endpoints};
 
 use crate::config::ConsulConfig;
 
@@ -32,11 +31,7 @@ pub(crate) fn read(endpoints: &[String], options: Options, environment: &Environ
 fn is_plain_by_default(endpoints: &[String], options: &Options) -> bool {
     let is_plain =
         ConsulConfig::read(options).is_ok_and(|own| own.servers(endpoints).is_ok_and(|(_, tls)| tls.is_none()));
-    is_plain && has_no_scheme(endpoints, options)
-}
-
-fn has_no_scheme(endpoints: &[String], options: &Options) -> bool {
-    options.get("transport_scheme").is_none() && uses_tls(endpoints, Some("https"), None).is_ok()
+    is_plain && may_use_tls(endpoints, options)
 }
 
 fn with_token(options: Options, environment: &Environment) -> Result<Options> {
@@ -71,7 +66,7 @@ fn with_tls(endpoints: &[String], mut options: Options, environment: &Environmen
     };
     let Ok((agents, tls)) = own.servers(endpoints) else { return Ok(options) };
     if tls.is_none() {
-        if !has_no_scheme(endpoints, &options) || flag(environment, "CONSUL_HTTP_SSL")? != Some(true) {
+        if !may_use_tls(endpoints, &options) || flag(environment, "CONSUL_HTTP_SSL")? != Some(true) {
             return Ok(options);
         }
         // Switching to TLS would change the default port.
@@ -92,12 +87,7 @@ fn with_tls(endpoints: &[String], mut options: Options, environment: &Environmen
     let needs_authority = !unverified && !own.insecure_skip_verify && own.ca_file.is_none();
     let authority = needs_authority.then_some(("ca_file", "CONSUL_CACERT"));
     let identity = [("cert_file", "CONSUL_CLIENT_CERT"), ("cert_key_file", "CONSUL_CLIENT_KEY")];
-    for (option, variable) in authority.into_iter().chain(identity) {
-        if let (None, Some(path)) = (options.get(option), environment.get(variable)) {
-            metadata(variable, path)?;
-            options = options.set(option, path);
-        }
-    }
+    let options = with_files(options, environment, authority.into_iter().chain(identity))?;
     let name = environment.get("CONSUL_TLS_SERVER_NAME").map(without_port);
     // Skip a name that equals every agent's host. It is redundant, and `server_name` would reject it if it is an IP address.
     let name = name.filter(|name| !has_name && agents.iter().any(|agent| agent.host != *name));
@@ -117,20 +107,4 @@ fn or_set(options: Options, name: &str, value: Option<&str>) -> Options {
         Some(value) if options.get(name).is_none() => options.set(name, value),
         _ => options,
     }
-}
-
-fn flag(environment: &Environment, variable: &str) -> Result<Option<bool>> {
-    match environment.get(variable).map(|text| text.trim().to_ascii_lowercase()).as_deref() {
-        None => Ok(None),
-        Some("true" | "t" | "1") => Ok(Some(true)),
-        Some("false" | "f" | "0") => Ok(Some(false)),
-        Some(_) => Err(invalid(format!("the environment variable {variable} must be true or false"))),
-    }
-}
-
-/// Returns a file's metadata. The error omits the path, in case a secret was put in the wrong variable.
-fn metadata(variable: &str, path: &str) -> Result<Metadata> {
-    std::fs::metadata(path).map_err(|error| {
-        invalid(format!("cannot read the file in the environment variable {variable}: {error}; correct or unset it"))
-    })
 }

@@ -2,6 +2,7 @@
 
 use kvdb_core::registry::Environment;
 use kvdb_core::{Options, Result};
+use kvdb_net::environment::{flag, may_use_tls, with_files};
 use kvdb_net::{invalid, uses_tls};
 
 use crate::config::EtcdConfig;
@@ -15,7 +16,7 @@ pub(crate) fn read(endpoints: &[String], mut options: Options, environment: &Env
     let Ok(mut tls) = uses_tls(endpoints, own.transport_scheme.as_deref(), own.tls_option()) else {
         return Ok(options);
     };
-    let may_use_tls = options.get("transport_scheme").is_none() && uses_tls(endpoints, Some("https"), None).is_ok();
+    let may_use_tls = may_use_tls(endpoints, &options);
     if !tls && may_use_tls {
         if flag(environment, "ETCDCTL_INSECURE_TRANSPORT")? == Some(false) {
             (options, tls) = (options.set("transport_scheme", "https"), true);
@@ -47,18 +48,7 @@ fn with_tls(own: &EtcdConfig, mut options: Options, environment: &Environment) -
         options = options.set("insecure_skip_verify", true);
     }
     let authority = (!unverified && !own.insecure_skip_verify && !has_authority).then_some(AUTHORITY);
-    for (option, variable) in authority.into_iter().chain(IDENTITY) {
-        if let (None, Some(path)) = (options.get(option), environment.get(variable)) {
-            // The error omits the path, in case the variable contains the private key itself.
-            std::fs::metadata(path).map_err(|error| {
-                invalid(format!(
-                    "cannot read the file in the environment variable {variable}: {error}; correct or unset it"
-                ))
-            })?;
-            options = options.set(option, path);
-        }
-    }
-    Ok(options)
+    with_files(options, environment, authority.into_iter().chain(IDENTITY))
 }
 
 /// Applies `ETCDCTL_USER` and `ETCDCTL_PASSWORD`. As in etcdctl, `name:password` is split only if `ETCDCTL_PASSWORD` is
@@ -82,14 +72,5 @@ fn with_user(options: Options, environment: &Environment) -> Options {
             options
         }
         _ => options.username(&name),
-    }
-}
-
-fn flag(environment: &Environment, variable: &str) -> Result<Option<bool>> {
-    match environment.get(variable).map(|text| text.trim().to_ascii_lowercase()).as_deref() {
-        None => Ok(None),
-        Some("true" | "t" | "1") => Ok(Some(true)),
-        Some("false" | "f" | "0") => Ok(Some(false)),
-        Some(_) => Err(invalid(format!("the environment variable {variable} must be true or false"))),
     }
 }

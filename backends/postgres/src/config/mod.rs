@@ -354,9 +354,7 @@ impl PostgresConfig {
         if !(Duration::from_millis(10)..=Duration::from_mins(1)).contains(&self.poll_interval) {
             return Err(invalid("`poll_interval` is from 10 ms to 60 s"));
         }
-        if (Duration::from_nanos(1)..Duration::from_millis(100)).contains(&self.recovery_delay) {
-            return Err(invalid("no holder can renew its lock within this `recovery_delay`: use 100ms or more, or 0s"));
-        }
+        kvdb_net::check_recovery_delay(self.recovery_delay)?;
         if self.recovery_delay > LONGEST_DELAY {
             return Err(invalid("`recovery_delay` is at most 7 days"));
         }
