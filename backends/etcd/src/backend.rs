@@ -4,7 +4,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_core::stream::BoxStream;
-use kvdb_core::backend::{Extras, Facts, PortworxLocks, check_batch, details};
+use kvdb_core::backend::{Extras, Facts, MVCC_CAPABILITIES, PortworxLocks, check_batch, details};
 use kvdb_core::registry::{BackendFactory, Registration};
 use kvdb_core::{
     AdminReply, AdminRequest, Backend, Batch, Capabilities, ErrorKind, Feed, Fetched, Key, KeyRange, LeaseId,
@@ -22,23 +22,11 @@ use crate::lease::{self, Leases};
 use crate::watch::Watches;
 use crate::{admin, watch};
 
-const CAPABILITIES: Capabilities = Capabilities::LEASES
-    .union(Capabilities::SHARED_LEASES)
-    .union(Capabilities::TTL)
-    .union(Capabilities::ORDERED_UPDATES)
-    .union(Capabilities::WATCH_RESUME)
-    .union(Capabilities::REVISION_READS)
-    .union(Capabilities::ATOMIC_LIST)
-    .union(Capabilities::LINEARIZABLE_READS)
-    .union(Capabilities::DELETE_RANGE)
-    .union(Capabilities::NATIVE_TXN)
-    .union(Capabilities::COMPACT)
+const CAPABILITIES: Capabilities = MVCC_CAPABILITIES
     .union(Capabilities::USERS)
     .union(Capabilities::MEMBERS)
-    .union(Capabilities::KEY_VERSION)
     .union(Capabilities::SHARED)
     .union(Capabilities::DURABLE)
-    .union(Capabilities::LEASE_INFO)
     .union(Capabilities::ETCD_LOCKS)
     .union(Capabilities::PORTWORX_LOCKS);
 

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_core::stream::BoxStream;
-use kvdb_core::backend::{Extras, Facts, Gate, LostWrites, Recovery, check_batch, check_txn, details};
+use kvdb_core::backend::{
+    Extras, Facts, Gate, LostWrites, MVCC_CAPABILITIES, Recovery, check_batch, check_txn, details,
+};
 use kvdb_core::registry::{BackendFactory, Registration};
 use kvdb_core::{
     Backend, Batch, Capabilities, Feed, Fetched, Key, KeyRange, LeaseId, LeaseInfo, Limits, NativeReply, NativeTxn,
@@ -24,21 +26,7 @@ use crate::keys::program::{self, Program};
 use crate::keys::{list, prepare, read};
 use crate::{lease, upkeep, watch};
 
-const CAPABILITIES: Capabilities = Capabilities::LEASES
-    .union(Capabilities::SHARED_LEASES)
-    .union(Capabilities::TTL)
-    .union(Capabilities::ORDERED_UPDATES)
-    .union(Capabilities::WATCH_RESUME)
-    .union(Capabilities::REVISION_READS)
-    .union(Capabilities::ATOMIC_LIST)
-    .union(Capabilities::LINEARIZABLE_READS)
-    .union(Capabilities::DELETE_RANGE)
-    .union(Capabilities::NATIVE_TXN)
-    .union(Capabilities::COMPACT)
-    .union(Capabilities::KEY_VERSION)
-    .union(Capabilities::SHARED)
-    .union(Capabilities::DURABLE)
-    .union(Capabilities::LEASE_INFO);
+const CAPABILITIES: Capabilities = MVCC_CAPABILITIES.union(Capabilities::SHARED).union(Capabilities::DURABLE);
 
 /// This store's entry in the registry.
 pub static FACTORY: BackendFactory = BackendFactory {

@@ -19,7 +19,7 @@ use crate::error::Failure;
 use crate::file::{self, Opened};
 use crate::history::HistoryLimits;
 use crate::journal::Storage;
-use crate::request::{WriterRequest, has_write};
+use crate::request::WriterRequest;
 use crate::store::FileStore;
 use crate::writer;
 
@@ -270,9 +270,9 @@ impl Backend for RedbBackend {
     }
 
     async fn native_txn(&self, txn: &NativeTxn) -> Result<NativeReply> {
-        if has_write(txn) { self.check_write() } else { self.gate.check() }?;
+        if txn.has_write() { self.check_write() } else { self.gate.check() }?;
         check_txn(txn, &self.store.limits)?;
-        if has_write(txn) {
+        if txn.has_write() {
             self.announce_write();
         }
         self.store.txn(txn).await

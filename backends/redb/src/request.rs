@@ -53,7 +53,7 @@ impl Effect {
     }
 
     pub(crate) fn of_txn(txn: &NativeTxn) -> Self {
-        Self { adds: txn_size(txn) as u64, is_write: has_write(txn) }
+        Self { adds: txn_size(txn) as u64, is_write: txn.has_write() }
     }
 }
 
@@ -141,12 +141,4 @@ pub(crate) fn txn_size(txn: &NativeTxn) -> usize {
         _ => 0,
     });
     ops.sum()
-}
-
-pub(crate) fn has_write(txn: &NativeTxn) -> bool {
-    txn.then.iter().chain(&txn.otherwise).any(|op| match op {
-        NativeOp::Write(_) | NativeOp::PutKeeping { .. } => true,
-        NativeOp::Txn(nested) => has_write(nested),
-        NativeOp::Get { .. } | NativeOp::List { .. } => false,
-    })
 }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 
-use kvdb_core::backend::{Bytes, Error, ErrorKind, Key, KeyRange, Result, Revision};
+use kvdb_core::backend::{Bytes, Key, KeyRange, Result, Revision, compacted, future_revision};
 use slab::Slab;
 
 use crate::compaction::Pins;
@@ -233,10 +233,7 @@ impl<V: Payload> Mvcc<V> {
     /// Returns `Compacted` if the revision's history is gone, or `FutureRevision` if it is above the current revision.
     pub fn check_readable(&self, revision: Revision) -> Result<()> {
         if revision < self.compacted && !(revision >= self.floor && self.pins.has(revision)) {
-            return Err(Error::new(
-                ErrorKind::Compacted { oldest: self.compacted },
-                format!("the oldest revision that can be read is {}", self.compacted),
-            ));
+            return Err(compacted(self.compacted));
         }
         self.check_not_future(revision)
     }
@@ -247,10 +244,7 @@ impl<V: Payload> Mvcc<V> {
     /// Returns `FutureRevision` if it is above the current revision.
     pub fn check_not_future(&self, revision: Revision) -> Result<()> {
         if revision > self.revision {
-            return Err(Error::new(
-                ErrorKind::FutureRevision { current: self.revision },
-                format!("the store is at revision {}", self.revision),
-            ));
+            return Err(future_revision(self.revision));
         }
         Ok(())
     }

@@ -12,19 +12,7 @@ use crate::leases::{TTL_MAX, TTL_MIN, TTL_SLACK, lease_number, not_found};
 use crate::mvcc::{Meta, Payload};
 
 /// The capabilities of every store on an [`Index`].
-pub const CAPABILITIES: Capabilities = Capabilities::LEASES
-    .union(Capabilities::SHARED_LEASES)
-    .union(Capabilities::TTL)
-    .union(Capabilities::ORDERED_UPDATES)
-    .union(Capabilities::WATCH_RESUME)
-    .union(Capabilities::REVISION_READS)
-    .union(Capabilities::ATOMIC_LIST)
-    .union(Capabilities::LINEARIZABLE_READS)
-    .union(Capabilities::DELETE_RANGE)
-    .union(Capabilities::NATIVE_TXN)
-    .union(Capabilities::COMPACT)
-    .union(Capabilities::KEY_VERSION)
-    .union(Capabilities::LEASE_INFO);
+pub const CAPABILITIES: Capabilities = backend::MVCC_CAPABILITIES;
 
 /// The limits of a store on an [`Index`] whose values have at most `value_bytes`.
 #[must_use]

@@ -1,10 +1,10 @@
-//! The retry class of a failed call, and errors that several backends return.
+//! The retry class of a failed call.
 
 use std::borrow::Cow;
 use std::error::Error as StdError;
 use std::fmt;
 
-use kvdb_core::{Error, ErrorKind, Retry, Revision};
+use kvdb_core::{Error, ErrorKind, Retry};
 
 /// What kind of call failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,16 +79,4 @@ impl StdError for Failure {}
 #[must_use]
 pub fn root_cause(error: &(dyn StdError + 'static)) -> String {
     std::iter::successors(Some(error), |&error| error.source()).last().map(ToString::to_string).unwrap_or_default()
-}
-
-/// Returns the error for a revision that the store has not reached.
-#[must_use]
-pub fn future_revision(current: Revision) -> Error {
-    Error::new(ErrorKind::FutureRevision { current }, format!("the store is at revision {current}"))
-}
-
-/// Returns the error for a revision that is no longer in the store's history.
-#[must_use]
-pub fn compacted(oldest: Revision) -> Error {
-    Error::new(ErrorKind::Compacted { oldest }, format!("the oldest revision that can be read is {oldest}"))
 }

@@ -6,10 +6,8 @@ use std::time::Duration;
 
 use futures_core::stream::BoxStream;
 use futures_util::stream;
-use kvdb_core::backend::Backoff;
+use kvdb_core::backend::{Backoff, compacted};
 use kvdb_core::{Change, Changes, Result, Revision};
-
-use crate::error::compacted;
 
 /// What a feed reads its changes from.
 pub trait Source: Send + 'static {

@@ -8,6 +8,7 @@ pub mod decorator;
 pub mod details;
 mod extras;
 mod gate;
+mod history;
 mod known;
 mod observed;
 mod paced;
@@ -32,6 +33,7 @@ pub use check::{check_batch, check_txn};
 pub use extras::{Domains, Enqueued, Extras, KeyFlags, LeaseLag, LockDelay, LockQueues, LostWrites, PortworxLocks};
 pub use futures_core::stream::BoxStream;
 pub use gate::Gate;
+pub use history::{MVCC_CAPABILITIES, compacted, future_revision};
 /// Provides the `submit!` macro, which registers a backend. See [`registry::Registration`].
 pub use inventory;
 pub use known::Known;

@@ -29,6 +29,16 @@ pub struct NativeTxn {
 }
 
 impl NativeTxn {
+    /// Returns whether either branch has a write, at any depth.
+    #[must_use]
+    pub fn has_write(&self) -> bool {
+        self.then.iter().chain(&self.otherwise).any(|op| match op {
+            NativeOp::Write(_) | NativeOp::PutKeeping { .. } => true,
+            NativeOp::Get { .. } | NativeOp::List { .. } => false,
+            NativeOp::Txn(nested) => nested.has_write(),
+        })
+    }
+
     /// Returns whether the transaction can put a key under a lease on the condition that a key is absent. A store in its recovery
     /// delay refuses such a write if it creates the key.
     #[must_use]

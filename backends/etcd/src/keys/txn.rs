@@ -23,7 +23,7 @@ const DEPTH: usize = 32;
 /// Checks and runs a transaction.
 pub(crate) async fn run(client: &Client, txn: &NativeTxn, limits: &Limits) -> Result<NativeReply> {
     check(txn, limits)?;
-    let call = if writes(txn) { Call::Write } else { Call::Read };
+    let call = if txn.has_write() { Call::Write } else { Call::Read };
     let mut request = lower(txn)?;
     // As in a batch, a read makes etcd wait until the member is up to date.
     if request.then.is_empty() && request.otherwise.is_empty() {
@@ -122,14 +122,6 @@ fn size(txn: &NativeTxn) -> usize {
 
 fn nested(txn: &NativeTxn) -> impl Iterator<Item = &NativeTxn> {
     txn.then.iter().chain(&txn.otherwise).filter_map(|op| if let NativeOp::Txn(txn) = op { Some(txn) } else { None })
-}
-
-fn writes(txn: &NativeTxn) -> bool {
-    txn.then.iter().chain(&txn.otherwise).any(|op| match op {
-        NativeOp::Write(_) | NativeOp::PutKeeping { .. } => true,
-        NativeOp::Get { .. } | NativeOp::List { .. } => false,
-        NativeOp::Txn(txn) => writes(txn),
-    })
 }
 
 /// A transaction in etcd's form. Unlike a [`Txn`], it can still be inspected and extended.

@@ -18,7 +18,6 @@ use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio_util::codec::{FramedRead, FramedWrite, LengthDelimitedCodec};
 
 use crate::history::HistoryLimits;
-use crate::request::has_write;
 
 /// The protocol version. Raise it if the encoding of a message changes, including the `kvdb_core` types in it. A peer
 /// refuses an owner of another version, so all processes that share a file must then be upgraded together.
@@ -84,7 +83,7 @@ impl Call {
     pub(super) fn is_write(&self) -> bool {
         match self {
             Self::Commit(batch) => !batch.ops.is_empty(),
-            Self::Txn(txn) => has_write(txn),
+            Self::Txn(txn) => txn.has_write(),
             Self::Grant(_) | Self::KeepAlive(_) | Self::Revoke(_) => true,
             Self::Get(..) | Self::LeaseInfo(_) | Self::Compact(_) | Self::List(..) | Self::Watch(_) | Self::Backup => {
                 false

@@ -198,7 +198,7 @@ impl Core {
     /// Retries a read-only transaction like a read. Other transactions are never sent twice, because we would need to
     /// know the first attempt's outcome for every key that determined the branch.
     async fn run_natively(&self, txn: &NativeTxn, deadline: &mut Deadline) -> Result<NativeReply> {
-        let writes = writes(txn);
+        let writes = txn.has_write();
         let ask = || self.backend.native_txn(txn);
         let reply = if writes { deadline.write(ask).await? } else { deadline.read(ask).await? };
         self.saw(reply.revision);
@@ -242,14 +242,6 @@ impl Core {
     fn is_note(&self, op: &NativeOp) -> bool {
         matches!(op, NativeOp::Write(Op::Put { key, .. }) if self.domain.relative(key).is_none())
     }
-}
-
-fn writes(txn: &NativeTxn) -> bool {
-    txn.then.iter().chain(&txn.otherwise).any(|op| match op {
-        NativeOp::Get { .. } | NativeOp::List { .. } => false,
-        NativeOp::Txn(inner) => writes(inner),
-        _ => true,
-    })
 }
 
 /// Returns conditions that check that each fence's lock is held. Revision 0 requires the key to be absent, which is how
