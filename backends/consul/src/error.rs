@@ -1,7 +1,6 @@
 //! Maps errors from Consul's HTTP API to kvdb errors.
 
 use std::error::Error as StdError;
-use std::fmt;
 use std::time::Duration;
 
 use kvdb_core::{Error, ErrorKind, Retry};
@@ -10,16 +9,11 @@ use kvdb_net::{Call, Effect, Failure, root_cause, tls_problem};
 use crate::protocol::{DEFAULT_BYTES, duration, origin};
 
 /// An agent's error reply, kept as the source of an error.
-#[derive(Debug)]
+#[derive(Debug, derive_more::Display)]
+#[display("HTTP {status}: {text}")]
 struct Refusal {
     status: u16,
     text: String,
-}
-
-impl fmt::Display for Refusal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "HTTP {}: {}", self.status, self.text)
-    }
 }
 
 impl StdError for Refusal {}
@@ -78,14 +72,9 @@ pub(crate) fn datacenter_lost(call: Call) -> Error {
 }
 
 /// The error source that marks a read as abandoned so that it can be resent.
-#[derive(Debug)]
+#[derive(Debug, derive_more::Display)]
+#[display("the way to the leader has changed")]
 struct Rerouted;
-
-impl fmt::Display for Rerouted {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("the way to the leader has changed")
-    }
-}
 
 impl StdError for Rerouted {}
 
@@ -98,14 +87,9 @@ pub(crate) fn is_rerouted(error: &Error) -> bool {
 }
 
 /// The error source that marks a connection as abandoned because its lookup has found more agents.
-#[derive(Debug)]
+#[derive(Debug, derive_more::Display)]
+#[display("the host has new addresses")]
 pub(crate) struct NewAddresses;
-
-impl fmt::Display for NewAddresses {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("the host has new addresses")
-    }
-}
 
 impl StdError for NewAddresses {}
 

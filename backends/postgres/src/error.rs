@@ -44,19 +44,14 @@ pub(crate) fn login_error(source: tokio_postgres::Error, has_options: bool) -> E
 }
 
 /// Why a statement has no result.
-#[derive(Debug)]
+#[derive(Debug, derive_more::From)]
 pub(crate) enum NoResult {
+    #[from]
     Failed(tokio_postgres::Error),
     /// The connection was closed while the call waited for its turn.
     NotSent,
     /// The reply belongs to another call.
     Mismatch,
-}
-
-impl From<tokio_postgres::Error> for NoResult {
-    fn from(source: tokio_postgres::Error) -> Self {
-        Self::Failed(source)
-    }
 }
 
 /// Converts the error of a statement that is safe to repeat.

@@ -6,7 +6,7 @@
 //! We detect this from redb's header, which records the database's length and its last two commits:
 //! <https://docs.rs/crate/redb/4.4.0/source/src/tree_store/page_store/header.rs>.
 
-use std::{fmt, io};
+use std::io;
 
 use crate::error::CORRUPT;
 
@@ -95,12 +95,17 @@ fn transaction(commit: &[u8]) -> Option<u64> {
 }
 
 /// Why a file cannot be opened either with or without its journal. The file is left unchanged.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, derive_more::Display)]
 pub(crate) enum Refusal {
+    #[display("the file does not end where its journal or its database ends")]
     WrongLength,
+    #[display("the journal and the database have different commits")]
     Diverged,
+    #[display("a record in the journal is corrupt")]
     DamagedRecord,
+    #[display("the database has no intact commit")]
     DamagedPages,
+    #[display("the write at revision {revision} is corrupt")]
     LostWrite { revision: u64 },
 }
 
@@ -120,18 +125,6 @@ impl Refusal {
             }
             Self::DamagedPages => CORRUPT,
         }
-    }
-}
-
-impl fmt::Display for Refusal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::WrongLength => "the file does not end where its journal or its database ends",
-            Self::Diverged => "the journal and the database have different commits",
-            Self::DamagedRecord => "a record in the journal is corrupt",
-            Self::DamagedPages => "the database has no intact commit",
-            Self::LostWrite { revision } => return write!(f, "the write at revision {revision} is corrupt"),
-        })
     }
 }
 

@@ -1,6 +1,5 @@
 //! Maps errors from ZooKeeper to kvdb errors.
 
-use std::fmt;
 use std::time::Duration;
 
 use kvdb_core::{Error, ErrorKind, Retry};
@@ -9,7 +8,7 @@ use kvdb_net::{Call, ConnectError, Effect, Failure};
 use crate::config::{AuthScheme, REQUEST_BYTES};
 
 /// Why a request has failed. Most variants are codes of `KeeperException`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
 pub(crate) enum Cause {
     /// The session had no connection, so the request never left this process.
     NotSent,
@@ -36,6 +35,7 @@ pub(crate) enum Cause {
     Unimplemented,
     BadArguments,
     Marshalling,
+    #[display("ZooKeeper error {_0}")]
     Other(i32),
 }
 
@@ -65,15 +65,6 @@ impl Cause {
             -127 => Self::Throttled,
             code => Self::Other(code),
         })
-    }
-}
-
-impl fmt::Display for Cause {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Other(code) => write!(f, "ZooKeeper error {code}"),
-            named => write!(f, "{named:?}"),
-        }
     }
 }
 

@@ -1,7 +1,6 @@
 //! Connecting to one endpoint.
 
 use std::error::Error as StdError;
-use std::fmt;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -38,32 +37,23 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 pub type Connection = Box<dyn Io>;
 
 /// The reason why connecting failed. No request was sent. The message includes the cause, so the error has no `source`.
-#[derive(Debug)]
+#[derive(Debug, derive_more::Display)]
 pub enum ConnectError {
     /// The host has no address, cannot be reached, or broke the connection.
+    #[display("{}", root_cause(_0))]
     Io(io::Error),
     /// The TLS handshake failed, for example because one side rejected the other's certificate.
+    #[display("TLS: {_0}")]
     Tls(rustls::Error),
     /// The server closed the connection instead of replying. The text is the likely reason.
     Closed(&'static str),
     /// The server speaks another protocol.
     Protocol(&'static str),
     /// The server did not reply in this time.
+    #[display("no reply within {_0:?}")]
     Timeout(Duration),
     /// The DNS did not reply in time. The text names the hosts.
     DnsTimeout(String),
-}
-
-impl fmt::Display for ConnectError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Io(error) => f.write_str(&root_cause(error)),
-            Self::Tls(error) => write!(f, "TLS: {error}"),
-            Self::Closed(message) | Self::Protocol(message) => f.write_str(message),
-            Self::Timeout(limit) => write!(f, "no reply within {limit:?}"),
-            Self::DnsTimeout(message) => f.write_str(message),
-        }
-    }
 }
 
 impl StdError for ConnectError {}

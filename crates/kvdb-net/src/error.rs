@@ -2,7 +2,6 @@
 
 use std::borrow::Cow;
 use std::error::Error as StdError;
-use std::fmt;
 
 use kvdb_core::{Error, ErrorKind, Retry};
 
@@ -41,7 +40,8 @@ impl Effect {
 }
 
 /// What one error of a store or of its client means. It is a row of a backend's error table, or the error of its transport.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
+#[display("{message}")]
 pub struct Failure {
     /// The kind of the error.
     pub kind: ErrorKind,
@@ -61,12 +61,6 @@ impl Failure {
     #[must_use]
     pub fn error(self, call: Call) -> Error {
         Error::new(self.kind, self.message).with_retry(self.effect.retry(call))
-    }
-}
-
-impl fmt::Display for Failure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.message)
     }
 }
 

@@ -58,14 +58,9 @@ pub struct Question<I> {
 }
 
 /// Two live endpoints belong to different stores. The call was not sent.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, derive_more::Display)]
+#[display("the endpoints belong to different stores: {_0}; list only the servers of one store")]
 pub struct Disagreement(String);
-
-impl fmt::Display for Disagreement {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the endpoints belong to different stores: {}; list only the servers of one store", self.0)
-    }
-}
 
 impl std::error::Error for Disagreement {}
 

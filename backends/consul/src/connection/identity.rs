@@ -1,6 +1,5 @@
 //! Checks that the agents belong to one cluster. Consul has no cluster id, so their lists of servers are compared.
 
-use std::fmt;
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
@@ -18,14 +17,9 @@ use crate::connection::route::LEADER;
 /// The endpoint that returns the addresses of the voting servers. It needs no permission.
 const PEERS: &str = "/v1/status/peers";
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, derive_more::Display)]
+#[display("the servers {}", _0.join(" ").escape_debug())]
 pub(super) struct Peers(Vec<String>);
-
-impl fmt::Display for Peers {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the servers {}", self.0.join(" ").escape_debug())
-    }
-}
 
 impl Identity for Peers {
     /// The lists of one cluster differ while a server joins or leaves.

@@ -1,7 +1,6 @@
 //! Limits a session's in-flight bytes and commits, because a server keeps each request and reply in its heap until sent.
 
 use std::mem::DropGuard;
-use std::ops::Deref;
 use std::sync::Arc;
 
 use kvdb_core::Result;
@@ -18,21 +17,14 @@ const BYTES: u32 = 64 << 20;
 const WRITERS: u32 = 64;
 
 /// A session with its budget. Keep-alives and other small requests do not wait for the budget.
-#[derive(Debug)]
+#[derive(Debug, derive_more::Deref)]
 pub(crate) struct Client {
+    #[deref]
     inner: Session,
     bytes: Arc<Semaphore>,
     writers: Semaphore,
     /// The maximum size of a request, and therefore of a znode.
     pub(crate) request_bytes: usize,
-}
-
-impl Deref for Client {
-    type Target = Session;
-
-    fn deref(&self) -> &Self::Target {
-        &self.inner
-    }
 }
 
 impl Client {

@@ -1,7 +1,6 @@
 //! Asks a member which cluster it belongs to.
 
 use std::convert::Infallible;
-use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -21,14 +20,9 @@ use crate::connection::http2::own_call;
 /// A gRPC message with a `WatchRequest` that creates a watch of the key `_kvdb/id`.
 const WATCH_ONE_KEY: &[u8] = b"\0\0\0\0\x0c\x0a\x0a\x0a\x08_kvdb/id";
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, derive_more::Display)]
+#[display("the cluster id {_0:x}")]
 pub(super) struct ClusterId(u64);
-
-impl fmt::Display for ClusterId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the cluster id {:x}", self.0)
-    }
-}
 
 impl Identity for ClusterId {
     fn contradicts(&self, other: &Self) -> bool {
