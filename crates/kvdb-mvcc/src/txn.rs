@@ -40,7 +40,7 @@ impl<V: Payload> Stage<'_, V> {
             succeeded = succeeded && self.compare(compare)?;
         }
         branches.push(succeeded);
-        for op in branch(txn, succeeded) {
+        for op in txn.branch(succeeded) {
             if let NativeOp::Txn(nested) = op {
                 self.decide(nested, branches)?;
             }
@@ -63,7 +63,7 @@ impl<V: Payload> Stage<'_, V> {
 
     fn run(&mut self, txn: &NativeTxn, run: &mut Run) -> Result<NativeReply> {
         let succeeded = run.branches.next().unwrap_or_default();
-        let ops = branch(txn, succeeded).iter();
+        let ops = txn.branch(succeeded).iter();
         let results = ops.map(|op| self.run_op(op, run)).collect::<Result<_>>()?;
         Ok(NativeReply { succeeded, revision: Revision::ZERO, results })
     }
@@ -137,10 +137,6 @@ impl<V: Payload> Stage<'_, V> {
         }
         Ok(page)
     }
-}
-
-fn branch(txn: &NativeTxn, succeeded: bool) -> &[NativeOp] {
-    if succeeded { &txn.then } else { &txn.otherwise }
 }
 
 /// Sets the revision of a reply and its nested replies. The revision is known only once the transaction has ended.

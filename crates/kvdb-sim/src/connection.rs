@@ -235,7 +235,7 @@ impl Backend for Connection {
         check_txn(txn, &self.limits())?;
         let delay = if txn.is_claim() { self.recovery_delay } else { Duration::ZERO };
         let mut reply = self.open()?.claim(delay, |stage| stage.txn(txn))?;
-        for (op, result) in if reply.succeeded { &txn.then } else { &txn.otherwise }.iter().zip(&mut reply.results) {
+        for (op, result) in txn.branch(reply.succeeded).iter().zip(&mut reply.results) {
             if let (NativeOp::List { scan, .. }, NativeResult::List(page)) = (op, result) {
                 follow_hints(self.profile, scan, page);
             }

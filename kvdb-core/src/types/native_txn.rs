@@ -29,6 +29,12 @@ pub struct NativeTxn {
 }
 
 impl NativeTxn {
+    /// Returns the `then` branch or, if `succeeded` is false, the `otherwise` branch.
+    #[must_use]
+    pub fn branch(&self, succeeded: bool) -> &[NativeOp] {
+        if succeeded { &self.then } else { &self.otherwise }
+    }
+
     /// Returns whether either branch has a write, at any depth.
     #[must_use]
     pub fn has_write(&self) -> bool {

@@ -237,7 +237,7 @@ fn put(op: &NativeOp) -> Option<Put<'_>> {
 /// Returns the results in the order of the branch that ran. All have the revision of the whole transaction.
 fn reply(txn: &NativeTxn, response: PbTxnResponse, revision: Revision) -> Option<NativeReply> {
     let succeeded = response.succeeded && !never(txn);
-    let branch = if succeeded { &txn.then } else { &txn.otherwise };
+    let branch = txn.branch(succeeded);
     let mut responses = response.responses.into_iter().filter_map(|response| response.response);
     let results = branch.iter().map(|op| result(op, &mut responses, revision)).collect::<Option<_>>()?;
     Some(NativeReply { succeeded, revision, results })

@@ -54,7 +54,7 @@ pub(crate) fn on_empty_store(txn: &NativeTxn) -> Option<NativeReply> {
         NativeOp::Txn(nested) => on_empty_store(nested).map(NativeResult::Txn),
     };
     let succeeded = txn.compares.iter().all(|compare| compare.holds(None));
-    let ops = if succeeded { &txn.then } else { &txn.otherwise };
+    let ops = txn.branch(succeeded);
     Some(NativeReply { succeeded, revision, results: ops.iter().map(run).collect::<Option<_>>()? })
 }
 
@@ -85,7 +85,7 @@ fn txn_at<'a>(client: &'a Arc<Client>, txn: &'a NativeTxn, revision: Revision) -
     };
     Box::pin(async move {
         let succeeded = !try_join_all(txn.compares.iter().map(holds)).await?.contains(&false);
-        let ops = if succeeded { &txn.then } else { &txn.otherwise };
+        let ops = txn.branch(succeeded);
         Ok(NativeReply { succeeded, revision, results: try_join_all(ops.iter().map(run)).await? })
     })
 }

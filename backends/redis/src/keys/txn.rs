@@ -196,7 +196,7 @@ pub(crate) fn listed(mut values: Values, scan: &Scan, revision: Revision) -> Res
 /// Decodes a transaction's results. A nested transaction's results appear inline.
 pub(crate) fn reply(txn: &NativeTxn, results: &mut Values, revision: Revision) -> Result<NativeReply> {
     let succeeded = results.number()? == 1;
-    let branch = if succeeded { &txn.then } else { &txn.otherwise };
+    let branch = txn.branch(succeeded);
     let results = branch.iter().map(|op| result(op, results, revision)).collect::<Result<_>>()?;
     Ok(NativeReply { succeeded, revision, results })
 }
