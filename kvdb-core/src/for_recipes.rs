@@ -17,7 +17,7 @@ pub use crate::__with as with;
 pub use crate::backend::backoff::sleep;
 pub use crate::engine::for_recipes::{
     BeforeWrite, ChangedLocks, Deadline, DirectoryPage, DirectoryScan, HeldKey, KeySpan, ScannedDirectory, ToTheEnd,
-    check_put, directory, is_claim, is_hex, is_job_id, is_lock_key, microseconds, unix_microseconds,
+    check_put, directory, is_hex, is_job_claim, is_job_id, is_lock_key, microseconds, unix_microseconds,
 };
 pub use crate::ext::expiry::{CONCURRENT_READS, cannot_expire, lifetime_until, shortest_ttl};
 pub use crate::ext::follow::{Follow, Keys, Step};

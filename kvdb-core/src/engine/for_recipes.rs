@@ -17,7 +17,7 @@ pub use super::deadline::Deadline;
 pub use super::domain::directory;
 use super::domain::{Domain, RESERVED};
 pub(crate) use super::domain::{check_key, relative_range};
-pub use super::job_ids::{is_claim, is_hex, is_job_id, microseconds, unix_microseconds};
+pub use super::job_ids::{is_hex, is_job_claim, is_job_id, microseconds, unix_microseconds};
 pub use super::keys::{DirectoryPage, DirectoryScan, KeySpan, ScannedDirectory};
 pub use super::lease::{BeforeWrite, HeldKey};
 pub use super::lock::{ChangedLocks, ToTheEnd, is_lock_key};

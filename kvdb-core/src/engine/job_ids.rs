@@ -65,7 +65,7 @@ pub fn is_job_id(name: &str) -> bool {
 }
 
 /// Returns whether `key` is a worker's claim on a job, in any queue.
-pub fn is_claim(key: &str) -> bool {
+pub fn is_job_claim(key: &str) -> bool {
     let mut segments = key.rsplit('/');
     segments.next().is_some_and(is_job_id) && segments.next() == Some("claims")
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
-use crate::engine::for_recipes::is_claim;
+use crate::engine::for_recipes::is_job_claim;
 use crate::{CallOptions, Capabilities, Error, ErrorKind, KvPair, Kvdb, LeaseId, Limits, Refusal, Result};
 
 /// How many leases are read at the same time.
@@ -50,7 +50,7 @@ impl LeasedKeys {
     pub fn lifetime<K: Kvdb + ?Sized>(self, pair: &KvPair, target: &K, now: SystemTime) -> Lifetime {
         match self {
             _ if !pair.is_leased() => return Lifetime::Permanent,
-            _ if is_claim(&pair.key) => return Lifetime::LeftOut,
+            _ if is_job_claim(&pair.key) => return Lifetime::LeftOut,
             Self::Skip => return Lifetime::LeftOut,
             Self::MakePermanent => return Lifetime::Permanent,
             Self::Expire => {}

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use kvdb_core::for_recipes::is_claim;
+use kvdb_core::for_recipes::is_job_claim;
 use kvdb_core::{KvPair, LeasedKeys};
 
 use super::Settings;
@@ -91,7 +91,7 @@ impl Leased {
             self.aside.remove(&pair.key);
             return Policy::Copy;
         }
-        let names = if is_claim(&pair.key) { &mut self.claims } else { &mut self.keys };
+        let names = if is_job_claim(&pair.key) { &mut self.claims } else { &mut self.keys };
         names.insert(pair.key.clone());
         self.policy
     }

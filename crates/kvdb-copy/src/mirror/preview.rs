@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use kvdb_core::for_recipes::is_claim;
+use kvdb_core::for_recipes::is_job_claim;
 use kvdb_core::{Info, KvPair, Kvdb as _, Result, Revision, Snapshot};
 
 use super::Mirror;
@@ -140,7 +140,7 @@ impl<'a> MirrorPreview<'a> {
             let side = if is_expiring || is_renewed { Some(side) } else { self.leased.filter(side) };
             let Some(side) = side.and_then(|side| self.names.pair_up(side)) else { continue };
             return Ok(Some(match side {
-                Side::Left(ours) if is_expiring && is_claim(&ours.key) => continue,
+                Side::Left(ours) if is_expiring && is_job_claim(&ours.key) => continue,
                 Side::Both(ours, theirs) if is_expiring && ours.value == theirs.value => {
                     if self.spare(&theirs) || theirs.is_leased() {
                         continue;

@@ -5,7 +5,9 @@ use std::time::SystemTime;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use kvdb_core::backend::details;
-use kvdb_core::for_recipes::{CONCURRENT_READS, Change, Expected, SEMAPHORE_FLAGS, Value, is_claim, is_lock_key, with};
+use kvdb_core::for_recipes::{
+    CONCURRENT_READS, Change, Expected, SEMAPHORE_FLAGS, Value, is_job_claim, is_lock_key, with,
+};
 use kvdb_core::key_text::{escape, order};
 use kvdb_core::{
     Bytes, CallOptions, Error, Handle, KvPair, Kvdb as _, LeaseId, LeasedKeys, Lifetime, ListOptions, Result, Revision,
@@ -207,7 +209,7 @@ impl<'a> Comparison<'a, '_> {
         let lists = &mut self.differences;
         let leased_now = found.filter(|found| found.is_leased());
         let leased_then = dumped.filter(|pair| pair.is_leased());
-        if leased_now.is_some() && is_claim(key) {
+        if leased_now.is_some() && is_job_claim(key) {
             lists.claims.push(format!("a worker holds `{}`", escape(key)));
             return None;
         }

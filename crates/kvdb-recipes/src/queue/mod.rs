@@ -381,7 +381,7 @@ impl Queue {
     /// If you copy a claim without its lease, the copy counts as expired.
     #[must_use]
     pub fn is_claim(key: &str) -> bool {
-        kvdb_core::for_recipes::is_claim(key)
+        kvdb_core::for_recipes::is_job_claim(key)
     }
 
     /// Commits a transition.
