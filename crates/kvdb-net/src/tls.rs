@@ -151,13 +151,15 @@ pub fn provider() -> Result<Arc<CryptoProvider>> {
     if let Some(chosen) = CryptoProvider::get_default() {
         return Ok(Arc::clone(chosen));
     }
-    #[cfg(feature = "tls")]
-    return Ok(Arc::new(rustls::crypto::aws_lc_rs::default_provider()));
-    #[cfg(all(feature = "tls-ring", not(feature = "tls")))]
-    #[allow(deprecated, reason = "newer versions of rustls discourage ring, but the app has chosen it")]
-    return Ok(Arc::new(rustls::crypto::ring::default_provider()));
-    #[cfg(not(any(feature = "tls", feature = "tls-ring")))]
-    Err(without_tls())
+    cfg_select! {
+        feature = "tls" => Ok(Arc::new(rustls::crypto::aws_lc_rs::default_provider())),
+        feature = "tls-ring" => {
+            #[allow(deprecated, reason = "newer versions of rustls discourage ring, but the app has chosen it")]
+            let ring = rustls::crypto::ring::default_provider();
+            Ok(Arc::new(ring))
+        }
+        _ => Err(without_tls()),
+    }
 }
 
 /// Returns the error to report if the program was built without TLS for this store.

@@ -43,11 +43,11 @@ pub(crate) fn open(path: &Path) -> Result<Sink> {
 
 /// Fails if the log is the store's own file, which log lines would corrupt.
 pub(crate) fn check_is_not_store(log: &Path, store: &Path) -> Result<()> {
-    // `same_file` opens both paths, which blocks on Unix if the log is a pipe.
-    #[cfg(unix)]
-    let is_store = log.metadata().is_ok_and(|log| store.metadata().is_ok_and(|store| is_same_file(&log, &store)));
-    #[cfg(not(unix))]
-    let is_store = same_file::is_same_file(log, store).unwrap_or(false);
+    let is_store = cfg_select! {
+        // `same_file` opens both paths, which blocks on Unix if the log is a pipe.
+        unix => log.metadata().is_ok_and(|log| store.metadata().is_ok_and(|store| is_same_file(&log, &store))),
+        _ => same_file::is_same_file(log, store).unwrap_or(false),
+    };
     if is_store {
         let message = format!("the log {} is the store's own file; name another one", log.display());
         return Err(Error::new(ErrorKind::InvalidConfig, message));

@@ -1,5 +1,7 @@
 //! Tests gets and lists: key and value encoding, list options, and the revisions that reads return.
 
+use std::assert_matches;
+
 use super::*;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -134,7 +136,7 @@ async fn a_revision_is_never_behind_what_the_handle_has_received() {
     assert_eq!(store.get(&old.key, &Read::default()).await.unwrap().revision, last.modified);
     assert_eq!(watch(&store, range, None).await.revision, last.modified);
     let check = commit(&store, vec![Guard::Present(old.key), Guard::Present(last.key)], vec![]).await;
-    assert!(matches!(check, Outcome::Committed { revision, .. } if revision == last.modified), "{check:?}");
+    assert_matches!(check, Outcome::Committed { revision, .. } if revision == last.modified);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,6 +1,8 @@
 //! Runs slow scenarios on servers with default settings: replicas, stalled clients, and the limit on a handle's
 //! sessions.
 
+use std::assert_matches;
+
 use futures_util::future::join_all;
 use kvdb_core::{KvdbExt, Options};
 use tokio::time::{Instant, sleep, timeout};
@@ -237,7 +239,7 @@ async fn nothing_stays_blocked_after_a_failover_to_a_lagging_replica() {
     assert!(matches!(ended.kind(), ErrorKind::Compacted { .. }), "{ended}");
     let mut next = async || timeout(SOON, resyncs.next()).await.unwrap().unwrap().unwrap();
     let events = [next().await, next().await];
-    assert!(matches!(events, [Event::Delete(_), Event::Resynced { complete: false, .. }]), "{events:?}");
+    assert_matches!(events, [Event::Delete(_), Event::Resynced { complete: false, .. }]);
 
     // This call has the id of the key that has come back.
     kv.lock("again").ttl(TTL).wait(SOON).await.unwrap().release().await.unwrap();

@@ -1,5 +1,7 @@
 //! Tests a store that a logical subscription replicates from the `blue` database to the `green` database.
 
+use std::assert_matches;
+
 use futures_util::TryStreamExt as _;
 use kvdb_core::{
     Comparison, ErrorKind, Handle, KvdbExt, NativeCompare, NativeOp, NativeSubject, NativeTxn, Options, WatchSpec,
@@ -269,7 +271,7 @@ async fn each_write_of_the_app_makes_a_client_maintain_a_paused_copy() {
     write(&moving.copy().await, "setting", "3").await;
     moving.green("UPDATE kvdb.deadlines SET deadline = deadline - interval '1 hour'");
     let created = commit(&moving.copy().await, vec![Guard::Absent("session".into())], put("session", "2", None)).await;
-    assert!(matches!(created, Ok(Outcome::Committed { .. })), "{created:?}");
+    assert_matches!(created, Ok(Outcome::Committed { .. }));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,5 +1,6 @@
 //! Tests concurrent writes from several handles, and the watches that observe them.
 
+use std::assert_matches;
 use std::sync::Arc;
 
 use super::*;
@@ -66,7 +67,7 @@ async fn a_quiet_watch_reports_progress_although_others_write_all_the_time() {
     });
     let next = tokio::time::timeout(SOON, quiet.changes.next()).await.expect("progress in time");
     let reached = next.unwrap().unwrap();
-    assert!(matches!(reached, Changes::Progress(revision) if revision > quiet.revision), "{reached:?}");
+    assert_matches!(reached, Changes::Progress(revision) if revision > quiet.revision);
     writing.abort();
 }
 

@@ -1,6 +1,8 @@
 //! Tests watches: how changes are batched, reconnection, expired sessions, starting from a past revision, and slow
 //! readers.
 
+use std::assert_matches;
+
 use super::*;
 
 #[tokio::test]
@@ -146,7 +148,7 @@ async fn the_past_is_granted_only_if_nothing_has_changed_since() {
     let second = written(&store, vec![], put(&b, "1")).await;
     let spec = |after| WatchSpec::new(range.clone(), Some(after), false);
     let refused = kind(store.watch(&spec(first.modified))).await;
-    assert!(matches!(refused, ErrorKind::Compacted { oldest } if oldest >= second.modified), "{refused:?}");
+    assert_matches!(refused, ErrorKind::Compacted { oldest } if oldest >= second.modified);
     let mut feed = watch(&store, range.clone(), Some(second.modified)).await;
     assert!(matches!(next(&mut feed).await.unwrap(), Changes::Progress(at) if at >= second.modified));
     let (revision, _) = deleted(&store, &a).await;

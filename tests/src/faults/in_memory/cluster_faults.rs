@@ -1,6 +1,7 @@
 //! Tests watches, leases and locks on a store with several members, when a member lags or replies slowly, a watch moves
 //! to another member, or a backup is restored.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -72,9 +73,9 @@ async fn after_a_restore_a_watch_ends_or_delivers_the_differences() {
     let error = soon("the end of the watch", fails.next()).await.unwrap().unwrap_err();
     assert!(matches!(error.kind(), ErrorKind::FutureRevision { .. } | ErrorKind::Compacted { .. }), "{error}");
     let gone = soon("the difference", goes_on.next()).await.unwrap().unwrap();
-    assert!(matches!(&gone, Event::Delete(pair) if pair.key == "d/lost"), "{gone:?}");
+    assert_matches!(&gone, Event::Delete(pair) if pair.key == "d/lost");
     let resynced = soon("the mark", goes_on.next()).await.unwrap().unwrap();
-    assert!(matches!(resynced, Event::Resynced { complete: false, .. }), "{resynced:?}");
+    assert_matches!(resynced, Event::Resynced { complete: false, .. });
     let written = kv.put("d/new", "1").await.unwrap();
     assert_eq!(pair(&mut goes_on).await.modified_index, written.modified_index);
 }

@@ -1,5 +1,6 @@
 //! Tests keep-alives, watches and authentication behind `etcd grpc-proxy`.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -39,7 +40,7 @@ async fn a_quiet_feed_moves_with_the_store_and_reports_only_a_true_outage() {
         ctl(&etcd, "put other 1");
         ctl(&etcd, &format!("compact {revision}"));
         let next = timeout(LIMIT, feed.changes.next()).await.unwrap().unwrap().unwrap();
-        assert!(matches!(next, Changes::Progress(at) if at == Revision::new(revision)), "{next:?}");
+        assert_matches!(next, Changes::Progress(at) if at == Revision::new(revision));
     }
     etcd.member(0).unwrap().pause().unwrap();
     refused(timeout(LIMIT, feed.changes.next()).await.unwrap().unwrap(), &ErrorKind::Unavailable, "no progress");

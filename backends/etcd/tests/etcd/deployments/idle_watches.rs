@@ -1,5 +1,6 @@
 //! Tests that idle watches and locks send few requests, and that the watches still report progress.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -34,7 +35,7 @@ async fn quiet_feeds_take_turns_and_all_get_progress() {
     let began = Instant::now();
     let progress = feeds.iter_mut().map(async |feed| {
         let next = timeout(LIMIT, feed.changes.next()).await.unwrap();
-        assert!(matches!(next, Some(Ok(Changes::Progress(_)))), "{next:?}");
+        assert_matches!(next, Some(Ok(Changes::Progress(_))));
     });
     join_all(progress).await;
     assert!(began.elapsed() >= Duration::from_secs(4), "60 requests need three intervals");
@@ -87,5 +88,5 @@ async fn a_feed_from_the_present_revision_reports_no_outage() {
     timeout(Duration::from_secs(6), changes.next()).await.unwrap_err();
     ctl(&etcd, "put other 1");
     let next = timeout(LIMIT, changes.next()).await.unwrap();
-    assert!(matches!(next, Some(Ok(Changes::Progress(at))) if at == Revision::new(2)), "{next:?}");
+    assert_matches!(next, Some(Ok(Changes::Progress(at))) if at == Revision::new(2));
 }
