@@ -96,3 +96,18 @@ async fn a_handle_logs_in_again_after_a_restore() {
     assert_eq!(next_value(&mut watch).await, "new");
     assert!(kv.get("k").timeout(LIMIT).await.unwrap().is_some());
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: etcd; run: gate"]
+async fn comparing_the_endpoints_leaves_no_watch_behind() {
+    let etcd = start(EtcdSetup::default());
+    let second = Proxy::start(port(&etcd)).unwrap();
+    let endpoints = [etcd.endpoints()[0].clone(), format!("http://127.0.0.1:{}", second.port())];
+    let store = backend(&endpoints, Options::new()).await.unwrap();
+    put(&*store, "k").await.unwrap();
+    let member = etcd.member(0).unwrap();
+    let sum = |name, labels| member.metric_sum(name, labels).unwrap();
+    let is_answered = async || sum("grpc_server_msg_sent_total", &[("grpc_method", "Watch")]) >= 2.0;
+    until("both endpoints have answered", is_answered).await;
+    until("the watches have ended", async || sum("etcd_debugging_mvcc_watcher_total", &[]) == 0.0).await;
+}

@@ -9,6 +9,7 @@ use futures_util::{StreamExt as _, stream};
 use http_body_util::StreamBody;
 use hyper::body::Frame;
 use kvdb_net::Identity;
+use tokio::sync::oneshot;
 use tonic::Streaming;
 use tonic::body::Body;
 use tonic::codec::Codec as _;
@@ -39,9 +40,11 @@ pub(super) async fn cluster_of(member: Arc<Member>) -> Option<ClusterId> {
         None => member.open().await.ok()?,
     };
     let mut request = own_call(WATCH, &[])?;
-    // `etcd grpc-proxy` stops replying once the client has ended its side of the stream.
+    // `etcd grpc-proxy` stops replying once the client has ended its side of the stream. That side must end with this call, though,
+    // or the member keeps the watch for as long as the connection lasts.
+    let (_open, ended) = oneshot::channel::<()>();
     let frames = stream::iter([Ok::<_, Infallible>(Frame::data(Bytes::from_static(WATCH_ONE_KEY)))]);
-    *request.body_mut() = Body::new(StreamBody::new(frames.chain(stream::pending())));
+    *request.body_mut() = Body::new(StreamBody::new(frames.chain(stream::pending()).take_until(ended)));
     require_leader(&mut request);
     let (head, body) = member.ask(connection.sender.clone(), request).await?.into_parts();
     let decoder = ProstCodec::<PbLeaseStatus, PbWatchResponse>::default().decoder();
