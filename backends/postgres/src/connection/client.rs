@@ -403,7 +403,11 @@ async fn ask_on(link: Arc<Link>, call: Call) -> Result<Vec<ReplyRow>> {
     in_task(async move { link.call(call).await }).await
 }
 
-/// Runs `work` in its own task, so that it continues even if the caller stops polling.
-async fn in_task<T: Send + 'static>(work: impl Future<Output = Result<T>> + Send + 'static) -> Result<T> {
-    tokio::spawn(work).await.map_err(|_| Gate::closed_error())?
+/// Runs `work` in its own task, so that it continues even if the caller stops polling. This is not an `async fn`, whose future would
+/// reserve memory for `work`.
+fn in_task<T: Send + 'static>(
+    work: impl Future<Output = Result<T>> + Send + 'static,
+) -> impl Future<Output = Result<T>> {
+    let task = tokio::spawn(work);
+    async { task.await.map_err(|_| Gate::closed_error())? }
 }
