@@ -1,4 +1,4 @@
-//! Runs the plain `#[test]` functions of every subject, which need only the memory store or the simulator. They lie in
+//! Runs the plain test functions of every subject, which need only the memory store or the simulator. They lie in
 //! each subject's `in_memory` directory, which belongs to this program and not to the library.
 #![allow(clippy::expect_used, clippy::panic, clippy::unwrap_used, reason = "a test fails by panicking")]
 
