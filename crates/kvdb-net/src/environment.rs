@@ -48,7 +48,7 @@ pub fn with_files<'a>(
 /// Returns the metadata of the file that a variable names.
 ///
 /// # Errors
-/// Returns `InvalidConfig` if the file is out of reach. The error omits the path, in case the variable holds the secret itself.
+/// Returns `InvalidConfig` if the file is inaccessible. The error omits the path, in case the variable holds the secret itself.
 pub fn metadata(variable: &str, path: &str) -> Result<Metadata> {
     std::fs::metadata(path).map_err(|error| {
         invalid(format!("cannot read the file in the environment variable {variable}: {error}; correct or unset it"))
