@@ -25,7 +25,8 @@ const SHORTER: u32 = 10;
 ///
 /// For throughput, more than 1 is better, and for latency less than 1. A target counts as met if the better quartile reaches it,
 /// and the median falls short by less than the noise of the control.
-/// CPU is the user and system time of this process per operation, without that of the servers.
+/// CPU is the user and system time of this process per operation, without that of the servers. Rows of calls to a
+/// server also print the 99th percentile of each side's latency, as the median and quartiles of the rounds.
 ///
 /// Servers are real and have one node. Each row starts its own; crates/kvdb-servers/fetch.sh downloads them. etcd does not sync
 /// to disk without --fsync, so that the cost of the client is most visible. Consul, PostgreSQL and ZooKeeper always sync.
@@ -36,7 +37,7 @@ const SHORTER: u32 = 10;
     after_help = "Examples:\n  \
     cargo run --release -p kvdb-bench -- --list\n  \
     cargo run --release -p kvdb-bench -- --report docs\n  \
-    cargo run --release -p kvdb-bench -- file-get file-put consul-calls\n  \
+    cargo run --release -p kvdb-bench -- file-get file-put consul-get\n  \
     cargo run --release -p kvdb-bench -- etcd-put etcd-lock --fsync\n  \
     cargo run --release -p kvdb-bench --no-default-features -- file-get\n  \
     cargo run --release -p kvdb-bench -- file-put --pairs 40 --window 2s --dir /mnt/disk --json > put.json"
@@ -47,7 +48,7 @@ struct Arguments {
     /// List the rows
     #[arg(long)]
     list: bool,
-    /// Measure the rows and the growth, and write this crate's README, DIR/plots and the rates in DIR/performance.md; 20 rounds end within 10 minutes
+    /// Measure the rows and the growth, and write this crate's README, DIR/plots and the rates in DIR/performance.md; 20 rounds end within 10 minutes. If you name rows, all other figures are kept
     #[arg(long, value_name = "DIR", conflicts_with_all = ["json", "only", "window", "fsync"])]
     report: Option<PathBuf>,
     /// Use the short windows of a report
@@ -129,7 +130,8 @@ fn measure(arguments: &Arguments) -> Result<(), rows::Failure> {
     };
     let setup = rows::Setup { dir: directory.path(), fsync: arguments.fsync };
     if let Some(docs) = &arguments.report {
-        return page::write(docs, &chosen, &arguments.rows, &setup, arguments.pairs);
+        let scope = if arguments.rows.is_empty() { page::Scope::Everything } else { page::Scope::Rows };
+        return page::write(docs, &chosen, scope, &setup, arguments.pairs);
     }
     if !arguments.json && arguments.only.is_none() {
         report::head(&setup, arguments.pairs)?;

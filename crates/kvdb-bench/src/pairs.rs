@@ -39,6 +39,20 @@ pub(crate) enum Work {
     Rate(u64, f64),
     /// A number of operations, and a latency as the value.
     Latency(u64, Duration),
+    /// Calls that were timed one by one. The value is their rate.
+    #[allow(dead_code, reason = "only rows that need a server use it")]
+    Calls { operations: u64, rate: f64, p99: Duration },
+}
+
+impl Work {
+    pub(crate) fn operations(self) -> u64 {
+        match self {
+            Self::Operations(operations)
+            | Self::Rate(operations, _)
+            | Self::Latency(operations, _)
+            | Self::Calls { operations, .. } => operations,
+        }
+    }
 }
 
 /// The unit of a value.
@@ -144,6 +158,8 @@ struct Sample {
     cpu: f64,
     unit: Unit,
     operations: u64,
+    /// In microseconds, if the side has timed each call.
+    p99: Option<f64>,
 }
 
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
@@ -200,6 +216,9 @@ pub(crate) struct Measured {
     pub(crate) raw_cpu: Quartiles,
     pub(crate) cpu_ratio: Quartiles,
     pub(crate) cpu_control: Quartiles,
+    /// The 99th percentile of each round's latencies, in microseconds, if the side has timed each call.
+    pub(crate) ours_p99: Option<Quartiles>,
+    pub(crate) raw_p99: Option<Quartiles>,
     #[serde(skip_deserializing)]
     pub(crate) ratios: Vec<f64>,
     #[serde(skip_deserializing)]
@@ -285,6 +304,7 @@ pub(crate) fn run(
     }
     let values = |samples: &[Sample]| Quartiles::of(&samples.iter().map(|s| s.value).collect::<Vec<_>>());
     let cpu = |samples: &[Sample]| Quartiles::of(&samples.iter().map(|s| s.cpu).collect::<Vec<_>>());
+    let p99 = |samples: &[Sample]| Some(Quartiles::of(&samples.iter().map(|s| s.p99).collect::<Option<Vec<_>>>()?));
     let (ratio, cpu_ratio) = (Quartiles::of(&ratios), Quartiles::of(&cpu_ratios));
     Ok(Measured {
         row: row.to_owned(),
@@ -303,6 +323,8 @@ pub(crate) fn run(
         raw_cpu: cpu(&raw),
         cpu_ratio,
         cpu_control: Quartiles::of(&cpu_controls),
+        ours_p99: p99(&ours),
+        raw_p99: p99(&raw),
         ratios,
         controls,
         cpu_ratios,
@@ -343,15 +365,17 @@ fn sample(side: &mut dyn Side, window: Duration) -> Result<Sample, Failure> {
     let work = side.run(window)?;
     let seconds = started.elapsed().as_secs_f64();
     let cpu = cpu_seconds(side) - cpu;
-    let (operations, value, unit) = match work {
-        Work::Operations(operations) => (operations, operations as f64 / seconds, Unit::PerSecond),
-        Work::Rate(operations, rate) => (operations, rate, Unit::PerSecond),
-        Work::Latency(operations, latency) => (operations, latency.as_secs_f64() * 1e9, Unit::Nanoseconds),
+    let operations = work.operations();
+    let (value, unit) = match work {
+        Work::Operations(_) => (operations as f64 / seconds, Unit::PerSecond),
+        Work::Rate(_, rate) | Work::Calls { rate, .. } => (rate, Unit::PerSecond),
+        Work::Latency(_, latency) => (latency.as_secs_f64() * 1e9, Unit::Nanoseconds),
     };
+    let p99 = if let Work::Calls { p99, .. } = work { Some(p99.as_secs_f64() * 1e6) } else { None };
     if operations == 0 {
         return Err("a side finished no operation; use a longer --window".into());
     }
-    Ok(Sample { value, cpu: cpu * 1e6 / operations as f64, unit, operations })
+    Ok(Sample { value, cpu: cpu * 1e6 / operations as f64, unit, operations, p99 })
 }
 
 /// User and system time of the side's process, including threads that have ended.

@@ -50,8 +50,8 @@ pub(crate) fn row(measured: &Measured) {
         println!("     cpu   {}   target <= {limit}: {}", ratio(measured.cpu_ratio), measured.cpu_verdict());
         println!("     A/A   {}", ratio(measured.cpu_control));
     }
-    println!("     ours  {}   cpu {}", value(*unit, measured.ours), cpu(measured.ours_cpu));
-    println!("     raw   {}   cpu {}", value(*unit, measured.raw), cpu(measured.raw_cpu));
+    println!("     ours  {}   cpu {}{}", value(*unit, measured.ours), cpu(measured.ours_cpu), p99(measured.ours_p99));
+    println!("     raw   {}   cpu {}{}", value(*unit, measured.raw), cpu(measured.raw_cpu), p99(measured.raw_p99));
 }
 
 /// Prints the result of one side.
@@ -73,6 +73,10 @@ fn ratio(of: Quartiles) -> String {
 
 fn cpu(of: Quartiles) -> String {
     format!("{:.2} us/op [{:.2} .. {:.2}]", of.median, of.lower, of.upper)
+}
+
+fn p99(of: Option<Quartiles>) -> String {
+    of.map(|of| format!("   p99 {:.0} us [{:.0} .. {:.0}]", of.median, of.lower, of.upper)).unwrap_or_default()
 }
 
 fn value(unit: Unit, of: Quartiles) -> String {

@@ -1,4 +1,4 @@
-//! `--report`: measures everything, and writes the README of this crate and the manual's plots and rates.
+//! `--report`: measures the rows, and writes the README of this crate and the manual's plots and rates.
 
 mod child;
 mod plot;
@@ -19,10 +19,19 @@ const RUN: Duration = Duration::from_secs(595);
 /// The time limit for one row or plot.
 const PART: Duration = Duration::from_secs(90);
 
+/// What a run measures.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Scope {
+    Everything,
+    /// Only some rows. The other rows and the plots keep their published figures.
+    Rows,
+}
+
 /// The results of a run.
 #[derive(Debug, Default)]
 struct Run {
-    command: String,
+    /// The published page, from which a run of only some rows takes all other figures.
+    published: Option<String>,
     machine: String,
     rounds: usize,
     pairs: Vec<Measured>,
@@ -32,23 +41,21 @@ struct Run {
 }
 
 /// Each row and each curve runs in its own process, so that one that fails or hangs does not lose the others.
-pub(crate) fn write(
-    docs: &Path,
-    rows: &[&Row],
-    named: &[String],
-    setup: &Setup<'_>,
-    rounds: usize,
-) -> Result<(), Failure> {
+pub(crate) fn write(docs: &Path, rows: &[&Row], scope: Scope, setup: &Setup<'_>, rounds: usize) -> Result<(), Failure> {
     let plots = docs.join("plots");
     fs::create_dir_all(&plots).map_err(|error| format!("cannot create {}: {error}", plots.display()))?;
     let scale = (rounds as f64 / 20.0).max(1.0);
     let end = Instant::now() + RUN.mul_f64(scale);
-    let named_rows: String = named.iter().map(|name| format!(" {name}")).collect();
-    let command = format!("cargo run --release -p kvdb-bench -- --report docs --pairs {rounds}{named_rows}");
-    let mut run = Run { command, machine: machine(setup)?, rounds, ..Run::default() };
+    let readme = Path::new(env!("CARGO_MANIFEST_DIR")).join("README.md");
+    let mut run = Run { machine: machine(setup)?, rounds, ..Run::default() };
     let limit = || end.min(Instant::now() + PART.mul_f64(scale));
-    for plot in [&QUEUE, &WAITERS, &SHARDS] {
-        run.count_curves(plot, setup.dir, limit())?;
+    match scope {
+        Scope::Everything => {
+            for plot in [&QUEUE, &WAITERS, &SHARDS] {
+                run.count_curves(plot, setup.dir, limit())?;
+            }
+        }
+        Scope::Rows => run.published = Some(fs::read_to_string(&readme)?),
     }
     for row in rows.iter().filter(|row| row.is_in_report()) {
         let arguments = [row.name, "--json", "--short", "--pairs", &rounds.to_string()];
@@ -60,11 +67,22 @@ pub(crate) fn write(
     for (plot, curves) in &run.plots {
         fs::write(plots.join(plot.name).with_extension("svg"), plot::svg(plot, curves)?)?;
     }
-    fs::write(Path::new(env!("CARGO_MANIFEST_DIR")).join("README.md"), text::page(&run)?)?;
-    rates::write(&docs.join("performance.md"), &run.pairs)
+    fs::write(readme, text::page(&run)?)?;
+    rates::write(&docs.join("performance.md"), &run.pairs, scope)
 }
 
 impl Run {
+    /// Returns whether this run has tried to measure the row.
+    fn has_tried(&self, row: &str) -> bool {
+        self.pairs.iter().any(|pair| pair.row == row) || self.absent.iter().any(|(name, _)| name == row)
+    }
+
+    /// Returns the part of the published page from `start` to just before `end`.
+    fn published_between(&self, start: &str, end: &str) -> Option<&str> {
+        let page = self.published.as_deref()?;
+        page.get(page.find(start)?..page.find(end)?)
+    }
+
     /// The curves of a plot run at the same time, because counts do not need a quiet machine.
     fn count_curves(&mut self, plot: &'static Plot, dir: &Path, end: Instant) -> Result<(), Failure> {
         let (mut children, mut curves) = (Vec::new(), Vec::new());

@@ -5,6 +5,11 @@ use std::fmt::{self, Write as _};
 use super::{Run, rates};
 use crate::growth::{Curve, MOST_RISE, Plot};
 use crate::pairs::{Measured, Quartiles, Target, Unit, Verdict};
+use crate::rows::ROWS;
+
+const MISSES: &str = "\n## Missed targets\n";
+const GROWTH: &str = "\n## Growth\n";
+const METHOD: &str = "\n## Method\n";
 
 /// For each store: the prefix of its rows' names, its heading, and a note for readers.
 const STORES: [(&str, &str, &str); 6] = [
@@ -17,23 +22,25 @@ const STORES: [(&str, &str, &str); 6] = [
     (
         "zookeeper",
         "ZooKeeper",
-        "The server syncs to disk. The raw client sends the same requests as kvdb, and each side has one connection.",
+        "The server syncs to disk. For each call, the raw client sends the same requests as a lone call of kvdb. Each side has\n\
+         one connection.",
     ),
     (
         "postgres",
         "PostgreSQL",
-        "The server syncs to disk. Revisions are in the order of commits, so the writes of a store take turns under one lock. The\n\
+        "The server syncs to disk. The selects and upserts use a table with a primary key. Their tasks are spread evenly over the\n\
+         10 connections, and pipeline their statements.\n\n\
+         Revisions are in the order of commits, so the writes of a store take turns under one lock. In `postgres-writers`, the\n\
          bare SQL only takes such a lock, appends a row and waits for the disk. It is the limit for writers with a connection each.\n\
          Plain inserts take no such lock, and have neither revisions nor history.",
     ),
     (
         "redis",
         "Redis",
-        "**kvdb is not a cache.** Each call runs a script that keeps revisions, history and leases, so it costs the server many times\n\
-         as much as a plain SET or GET. Use a Redis client for data that needs none of these.\n\n\
-         The server has its default settings, so it does not sync writes to disk. Each side has one connection. The raw client\n\
-         repeats the commands that kvdb has sent, and a row fails unless a put or get was one command, and a lock with its release\n\
-         two. `rslock` has no queue of waiters and no fencing tokens; its waiter tries again after a random pause of up to 200 ms.\n\n\
+        "**kvdb is not a cache.** Its calls run a script that keeps revisions, history and leases. Concurrent calls share a run of\n\
+         the script, but a write still costs the server more than a plain SET. Use a Redis client for data that needs none of these.\n\n\
+         The server has its default settings, so it does not sync writes to disk. Each side has one connection. `rslock` has no queue\n\
+         of waiters and no fencing tokens; its waiter tries again after a random pause of up to 200 ms.\n\n\
          A handle with watches reads every write of the store, whichever keys it watches. `redis-watchers` shows what ten such\n\
          handles cost the server.",
     ),
@@ -55,26 +62,30 @@ pub(super) fn page(run: &Run) -> Result<String, fmt::Error> {
         "Each row below compares kvdb with something that you could use instead. The **ratio** is kvdb / the other side. For a rate, more\n\
          than 1 is better; for a time, less is better. [Method](#method) explains the other columns and names the workloads.\n",
     );
+    let published_rows = run.published_between("# Benchmark results", MISSES).unwrap_or_default();
     for (store, heading, note) in STORES {
-        let mut pairs = run.pairs.iter().filter(|pair| pair.row.starts_with(store)).peekable();
-        if pairs.peek().is_some() {
+        let mut lines = String::new();
+        for row in ROWS.iter().filter(|row| row.name.starts_with(store)) {
+            if run.has_tried(row.name) {
+                run.pairs.iter().filter(|pair| pair.row == row.name).try_for_each(|pair| line(&mut lines, pair))?;
+            } else {
+                let start = format!("| `{}` |", row.name);
+                lines.extend(published_rows.split_inclusive('\n').filter(|line| line.starts_with(&start)));
+            }
+        }
+        if !lines.is_empty() {
             writeln!(page, "\n## {heading}\n\n{note}\n")?;
             page.push_str(
                 "| row | what | against | kvdb | ratio | A/A | CPU | target |\n|---|---|---|---|---|---|---|---|\n",
             );
-            pairs.try_for_each(|pair| line(&mut page, pair))?;
+            page.push_str(&lines);
         }
     }
     misses(&mut page, run)?;
-    writeln!(
-        page,
-        "\n## Growth\n\n\
-         At ten times the size, the bytes and the requests for one unit should rise by a factor of at most {MOST_RISE}. A proxy counts the\n\
-         bytes in both directions, and the requests to Consul. The other servers count their requests themselves; PostgreSQL counts\n\
-         transactions, and Redis counts calls of the script and reads of the log. The renewals of leases are included."
-    )?;
-    run.plots.iter().try_for_each(|(plot, curves)| growth(&mut page, plot, curves))?;
-    page.push_str(include_str!("idle.md"));
+    match run.published_between(GROWTH, METHOD) {
+        Some(section) => page.push_str(section),
+        None => growth_section(&mut page, run)?,
+    }
     method(&mut page, run)?;
     page.push_str(include_str!("apart.md"));
     page.push_str(
@@ -84,21 +95,36 @@ pub(super) fn page(run: &Run) -> Result<String, fmt::Error> {
     Ok(page)
 }
 
+fn growth_section(page: &mut String, run: &Run) -> fmt::Result {
+    writeln!(
+        page,
+        "{GROWTH}\n\
+         At ten times the size, the bytes and the requests for one unit should rise by a factor of at most {MOST_RISE}. A proxy counts the\n\
+         bytes in both directions, and the requests to Consul. The other servers count their requests themselves; PostgreSQL counts\n\
+         transactions, and Redis counts calls of the script and reads of the log. The renewals of leases are included."
+    )?;
+    run.plots.iter().try_for_each(|(plot, curves)| growth(page, plot, curves))?;
+    page.push_str(include_str!("idle.md"));
+    Ok(())
+}
+
 fn method(page: &mut String, run: &Run) -> fmt::Result {
-    let Run { command, machine, rounds, .. } = run;
+    let Run { machine, rounds, .. } = run;
     let version = env!("CARGO_PKG_VERSION");
     writeln!(
         page,
-        "\n## Method\n\n\
+        "{METHOD}\n\
          These are the results of kvdb {version}. The command below writes this page, the plots and [the manual's rates][rates].\n\
-         Afterwards, copy the headlines into the repository's README; a test compares them.\n\n```sh\n{command}\n```\n\n\
+         If you add the names of rows, it measures only those and keeps all other figures. Afterwards, copy the headlines into the\n\
+         repository's README; a test compares them.\n\n\
+         ```sh\ncargo run --release -p kvdb-bench -- --report docs --pairs {rounds}\n```\n\n\
          The machine had {machine}.\nIt also ran the servers, each with one node.\n\n\
          Each of {rounds} rounds runs the other side, kvdb and the other side again, for some tens of milliseconds each. The **ratio** is\n\
          the median of the rounds, with the quartiles in brackets. Compare ratios only, because the speed of a machine varies.\n\
          **A/A** is the control: the quartiles of the ratio between the two runs of the other side. A target is met within noise if\n\
          the better quartile of the ratio reaches it, and the median falls short by less than the control differs from 1.\n\
          **CPU** is the client's time for one operation, also as kvdb / the other side.\n\n\
-         To measure one row for longer, give its name instead of `--report docs`. `--list` names all rows."
+         To measure one row for longer and see its p99 latencies, give its name instead of `--report docs`. `--list` names all rows."
     )?;
     page.push_str(include_str!("workloads.md"));
     Ok(())
@@ -113,14 +139,14 @@ const CAUSES: &[(&[&str], &str)] = &[
          two transactions under way the cores are partly idle.",
     ),
     (
-        &["Consul put, 64 tasks", "Consul get, 64 tasks"],
-        "**64 tasks on Consul.** A handle uses 12 connections for its calls, because an agent allows only 200 for all programs\n\
-         of a host. Most of the gap closes when the raw client has the same limit. With `batch=true`, calls share requests\n\
+        &["Consul put, 64 tasks"],
+        "**Puts by 64 tasks on Consul.** A handle uses 12 connections for its calls, because an agent allows only 200 for all programs\n\
+         of a host. Most of the gap closes when the raw client has the same limit. With `batch=true`, puts share requests\n\
          and need no further connections.",
     ),
     (
-        &["Consul get, 1 task", "Consul get with `batch=true`, 1 task"],
-        "**A lone get on Consul.** The cost is the same with and without `batch=true`: kvdb uses more CPU time than the raw\n\
+        &["Consul get, 1 task"],
+        "**A lone get on Consul.** kvdb uses more CPU time than the raw\n\
          client, which shows because a local agent replies so quickly. No single step causes the gap. A small part of it is that each\n\
          request runs in its own task and yields once, which wakes a second thread. Both steps protect the budget of connections.",
     ),
@@ -138,13 +164,20 @@ const CAUSES: &[(&[&str], &str)] = &[
 ];
 
 fn misses(page: &mut String, run: &Run) -> fmt::Result {
-    page.push_str("\n## Missed targets\n\nThe tables above mark each ratio that misses its target with `MISSED`.\n\n");
-    let mut missed = Vec::new();
+    // The misses are read from the tables, because those include rows that this run has not measured.
+    let without_cpu = page.lines().filter_map(|line| line.split("; CPU").next());
+    let missed_rows = without_cpu.filter(|line| line.contains("MISSED"));
+    let mut missed: Vec<String> = missed_rows.filter_map(|line| line.split(" | ").nth(1)).map(str::to_owned).collect();
+    writeln!(page, "{MISSES}\nThe tables above mark each ratio that misses its target with `MISSED`.\n")?;
+    for line in run.published_between(MISSES, GROWTH).unwrap_or_default().lines() {
+        let name = line.strip_prefix("- `").and_then(|rest| rest.split('`').next());
+        if let Some(name) = name.filter(|name| !run.has_tried(name)) {
+            writeln!(page, "{line}")?;
+            missed.push(name.to_owned());
+        }
+    }
     for pair in &run.pairs {
         let Measured { row, what, .. } = pair;
-        if pair.verdict() == Verdict::Missed {
-            missed.push(what.clone());
-        }
         if let (Verdict::Missed, Some(most)) = (pair.cpu_verdict(), pair.cpu_target) {
             writeln!(
                 page,
@@ -266,10 +299,7 @@ mod tests {
             Curve { name, points: points.collect() }
         };
         let page = page(&Run {
-            pairs: vec![
-                measured("etcd-small", 10, 0, Target::None),
-                measured("file-large", 11, 10, Target::AtMost(1.0)),
-            ],
+            pairs: vec![measured("etcd-get", 10, 0, Target::None), measured("file-put", 11, 10, Target::AtMost(1.0))],
             plots: vec![(&QUEUE, vec![curve("etcd", [4.0, 6.0, 9.0]), curve("Consul", [4.0, 4.0, 7.0])])],
             absent: vec![("file-get".to_owned(), "it failed")],
             ..Run::default()
@@ -277,14 +307,14 @@ mod tests {
         .unwrap();
         let misses: Vec<_> = page.lines().filter_map(|line| line.strip_prefix("- `")?.split('`').next()).collect();
         assert_eq!(misses, ["queue/Consul", "file-get"], "{page}");
-        assert!(page.lines().any(|line| line.starts_with("| `file-large` |") && line.contains("MISSED")), "{page}");
-        assert!(page.contains("| `etcd-small` | a time | a Vec&lt;u8> | 10 ns | **n/a**"), "{page}");
+        assert!(page.lines().any(|line| line.starts_with("| `file-put` |") && line.contains("MISSED")), "{page}");
+        assert!(page.contains("| `etcd-get` | a time | a Vec&lt;u8> | 10 ns | **n/a**"), "{page}");
         assert_eq!(page.lines().find(|line| line.starts_with("## ")), Some("## etcd"), "results come first");
     }
 
     #[test]
     fn a_rate_that_the_manual_shows_is_linked_and_not_repeated() {
-        let pair = |what: &str| Measured { what: what.to_owned(), ..measured("etcd", 5, 10, Target::None) };
+        let pair = |what: &str| Measured { what: what.to_owned(), ..measured("etcd-put", 5, 10, Target::None) };
         let pairs = vec![pair("etcd put, 1 task"), pair("etcd put, 16 tasks")];
         let page = page(&Run { pairs, ..Run::default() }).unwrap();
         assert!(page.contains("| etcd put, 1 task | a Vec&lt;u8> | [see Rates][rates] |"), "{page}");
@@ -302,8 +332,26 @@ mod tests {
     }
 
     #[test]
+    fn a_run_of_some_rows_keeps_all_other_figures() {
+        let points =
+            vec![Point { size: 10, bytes: 1e3, requests: 3.0 }, Point { size: 100, bytes: 2e3, requests: 3.0 }];
+        let kept =
+            Measured { what: "Consul get, 1 task".to_owned(), ..measured("consul-get", 7, 10, Target::AtLeast(1.0)) };
+        let published = page(&Run {
+            pairs: vec![measured("etcd-get", 5, 10, Target::None), kept],
+            plots: vec![(&SHARDS, vec![Curve { name: "Consul", points }])],
+            ..Run::default()
+        })
+        .unwrap();
+        let expected = published.replace("| 5 ns | **0.50** (0.50 to 0.50)", "| 6 ns | **0.60** (0.60 to 0.60)");
+        assert!(expected != published && expected.contains("**A lone get on Consul.**"), "{expected}");
+        let pairs = vec![measured("etcd-get", 6, 10, Target::None)];
+        assert_eq!(page(&Run { pairs, published: Some(published), ..Run::default() }).unwrap(), expected);
+    }
+
+    #[test]
     fn every_row_belongs_to_a_store() {
-        for row in crate::rows::ROWS.iter().filter(|row| row.is_in_report()) {
+        for row in ROWS.iter().filter(|row| row.is_in_report()) {
             assert!(STORES.iter().any(|(store, ..)| row.name.starts_with(store)), "{}", row.name);
         }
     }

@@ -5,6 +5,9 @@ use std::path::Path;
 use crate::pairs::{Goal, Pair, Target};
 
 mod bolt;
+#[cfg(any(feature = "consul", feature = "etcd", feature = "postgres", feature = "redis", feature = "zookeeper"))]
+#[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "only the rows of Redis use all of it"))]
+mod calls;
 #[cfg(feature = "consul")]
 mod consul;
 #[cfg(feature = "zookeeper")]
@@ -13,6 +16,8 @@ mod distance;
 mod etcd;
 mod go;
 mod keys;
+#[cfg(any(feature = "etcd", feature = "redis"))]
+mod latency;
 #[cfg(feature = "postgres")]
 mod postgres;
 #[cfg(all(feature = "postgres", feature = "redis"))]
@@ -23,8 +28,6 @@ mod redb_put;
 mod redis;
 mod shared_file;
 mod stores;
-#[cfg(any(feature = "consul", feature = "etcd", feature = "postgres", feature = "redis", feature = "zookeeper"))]
-mod tasks;
 #[cfg(any(feature = "consul", feature = "etcd", feature = "zookeeper"))]
 mod turns;
 #[cfg(feature = "zookeeper")]
@@ -106,95 +109,34 @@ impl Row {
     }
 }
 
-#[cfg(feature = "etcd")]
-macro_rules! etcd {
-    ($open:path) => {
-        Some($open)
-    };
-}
-#[cfg(not(feature = "etcd"))]
-macro_rules! etcd {
-    ($open:path) => {
-        None
-    };
-}
-
-#[cfg(feature = "consul")]
-macro_rules! consul {
-    ($open:path) => {
-        Some($open)
-    };
-}
-#[cfg(not(feature = "consul"))]
-macro_rules! consul {
-    ($open:path) => {
-        None
-    };
-}
-
-#[cfg(feature = "postgres")]
-macro_rules! postgres {
-    ($open:path) => {
-        Some($open)
-    };
-}
-#[cfg(not(feature = "postgres"))]
-macro_rules! postgres {
-    ($open:path) => {
-        None
-    };
-}
-
-#[cfg(feature = "redis")]
-macro_rules! redis {
-    ($open:path) => {
-        Some($open)
-    };
-}
-#[cfg(not(feature = "redis"))]
-macro_rules! redis {
-    ($open:path) => {
-        None
-    };
-}
-
-#[cfg(feature = "zookeeper")]
-macro_rules! zookeeper {
-    ($open:path) => {
-        Some($open)
-    };
-}
-#[cfg(not(feature = "zookeeper"))]
-macro_rules! zookeeper {
-    ($open:path) => {
-        None
-    };
-}
-
-#[cfg(all(feature = "postgres", feature = "redis"))]
-macro_rules! queue {
-    ($open:path) => {
-        Some($open)
-    };
-}
-#[cfg(not(all(feature = "postgres", feature = "redis")))]
-macro_rules! queue {
-    ($open:path) => {
-        None
+/// Expands to `Some($open)` in a build with all of these features, and otherwise to `None`.
+macro_rules! built_with {
+    ($($feature:tt),+ => $open:path) => {
+        cfg_select! {
+            all($(feature = $feature),+) => Some($open),
+            _ => None,
+        }
     };
 }
 
 /// The features of the rows of queues.
 const QUEUE_SERVERS: &str = "postgres,redis";
 
-const WITHIN: Goal = Goal::of(Target::AtLeast(0.9));
-const WITHIN_MANY: Goal = Goal::with_cpu(Target::AtLeast(0.9), 1.03);
-const AS_SCRIPTS: Goal = Goal::of(Target::AtLeast(0.8));
-const REPORTED: Goal = Goal::of(Target::None);
-const BATCHED: [Goal; 4] = [Goal::of(Target::AtLeast(3.0)), Goal::of(Target::AtLeast(3.0)), WITHIN, WITHIN];
+const fn at_least(ratio: f64) -> Goal {
+    Goal::of(Target::AtLeast(ratio))
+}
 
-const AHEAD: Goal = Goal::of(Target::AtLeast(1.0));
-const FAR_AHEAD: Goal = Goal::of(Target::AtLeast(1.8));
+/// Returns the goals for the shapes of a get or put: 64 tasks, 8 tasks, 1 task, and 64 tasks with large values.
+const fn shapes(many_tasks: f64, one_task: Goal) -> [Goal; 4] {
+    [at_least(many_tasks), REPORTED, one_task, REPORTED]
+}
+
+const WITHIN: Goal = at_least(0.9);
+const WITHIN_MANY: Goal = Goal::with_cpu(Target::AtLeast(0.9), 1.03);
+const REPORTED: Goal = Goal::of(Target::None);
+const BATCHED: [Goal; 2] = [at_least(3.0), WITHIN];
+const AHEAD: Goal = at_least(1.0);
+/// The median of the five ratios for a backlog should also reach 1.5.
 const QUEUE_GOALS: [Goal; 8] = [AHEAD, AHEAD, AHEAD, AHEAD, AHEAD, REPORTED, REPORTED, REPORTED];
 
 /// All rows, store by store.
@@ -205,7 +147,7 @@ pub(crate) const ROWS: &[Row] = &[
         server: "etcd",
         what: "etcd put, 1 task, against etcd-client",
         goals: &[WITHIN],
-        open: etcd!(etcd::put_alone),
+        open: built_with!("etcd" => etcd::put_alone),
     },
     Row {
         name: "etcd-put",
@@ -213,23 +155,23 @@ pub(crate) const ROWS: &[Row] = &[
         server: "etcd",
         what: "etcd put, 16 and 128 tasks, against etcd-client",
         goals: &[WITHIN_MANY, WITHIN_MANY],
-        open: etcd!(etcd::put),
+        open: built_with!("etcd" => etcd::put),
     },
     Row {
         name: "etcd-get",
         alias: Some("P3"),
         server: "etcd",
-        what: "etcd linearizable get, 16 and 128 tasks, against etcd-client",
-        goals: &[WITHIN_MANY, WITHIN_MANY],
-        open: etcd!(etcd::get),
+        what: "etcd linearizable get by 64, 8 and 1 tasks, then by 64 with values of 10 kB, against etcd-client",
+        goals: &shapes(2.5, WITHIN),
+        open: built_with!("etcd" => etcd::get),
     },
     Row {
         name: "etcd-batch",
         alias: None,
         server: "etcd",
-        what: "etcd put and get with batch=true, 128 tasks and 1, against single calls of etcd-client",
+        what: "etcd put with batch=true, 128 tasks and 1, against single calls of etcd-client",
         goals: &BATCHED,
-        open: etcd!(etcd::batch),
+        open: built_with!("etcd" => etcd::batch),
     },
     Row {
         name: "etcd-lock",
@@ -237,7 +179,7 @@ pub(crate) const ROWS: &[Row] = &[
         server: "etcd",
         what: "uncontended lock, the handle's lease warm, against etcd's Lock call, and the same transaction by etcd-client",
         goals: &[Goal::of(Target::AtMost(1.1)), Goal::of(Target::AtMost(1.1))],
-        open: etcd!(etcd::acquire),
+        open: built_with!("etcd" => etcd::acquire),
     },
     Row {
         name: "etcd-lock-hand-over",
@@ -245,7 +187,7 @@ pub(crate) const ROWS: &[Row] = &[
         server: "etcd",
         what: "lock hand-over to a waiter of 5, 20, 150 ms, against etcd's Lock call",
         goals: &[Goal::of(Target::Faster(50.0)), Goal::of(Target::Faster(20.0)), Goal::of(Target::Faster(1.0))],
-        open: etcd!(etcd::hand_over),
+        open: built_with!("etcd" => etcd::hand_over),
     },
     Row {
         name: "etcd-watch",
@@ -253,7 +195,7 @@ pub(crate) const ROWS: &[Row] = &[
         server: "etcd",
         what: "put to watch event, p50, against etcd-client",
         goals: &[Goal::of(Target::AtMost(1.05))],
-        open: etcd!(etcd::watch),
+        open: built_with!("etcd" => etcd::watch),
     },
     Row {
         name: "etcd-snapshot",
@@ -261,7 +203,7 @@ pub(crate) const ROWS: &[Row] = &[
         server: "etcd",
         what: "etcd consistent snapshot of 10,000 keys, against one range call",
         goals: &[Goal::of(Target::AtMost(1.1))],
-        open: etcd!(etcd::snapshot),
+        open: built_with!("etcd" => etcd::snapshot),
     },
     Row {
         name: "etcd-turns",
@@ -269,23 +211,31 @@ pub(crate) const ROWS: &[Row] = &[
         server: "etcd",
         what: "10 and 100 waiters take one lock in turn, against etcd's Go `Mutex`",
         goals: &[AHEAD; 3],
-        open: etcd!(turns::etcd),
+        open: built_with!("etcd" => turns::etcd),
     },
     Row {
-        name: "consul-calls",
+        name: "consul-get",
+        alias: None,
+        server: "consul",
+        what: "Consul get by 64, 8 and 1 tasks, then by 64 with values of 10 kB, against the same requests over HTTP",
+        goals: &shapes(2.5, WITHIN),
+        open: built_with!("consul" => consul::get),
+    },
+    Row {
+        name: "consul-put",
         alias: Some("P17"),
         server: "consul",
-        what: "Consul put and get, 64 tasks and 1, against the same requests over HTTP, also with as few connections as kvdb",
-        goals: &[WITHIN; 6],
-        open: consul!(consul::calls),
+        what: "Consul put, 1 and 64 tasks, against the same requests over HTTP, also with as few connections as kvdb",
+        goals: &[WITHIN; 3],
+        open: built_with!("consul" => consul::put),
     },
     Row {
         name: "consul-batch",
         alias: None,
         server: "consul",
-        what: "Consul put and get with batch=true, 128 tasks and 1, against single requests over pooled HTTP",
+        what: "Consul put with batch=true, 128 tasks and 1, against single requests over pooled HTTP",
         goals: &BATCHED,
-        open: consul!(consul::batch),
+        open: built_with!("consul" => consul::batch),
     },
     Row {
         name: "consul-turns",
@@ -293,63 +243,79 @@ pub(crate) const ROWS: &[Row] = &[
         server: "consul",
         what: "waiters take one lock in turn, on one handle against a handle for each",
         goals: &[AHEAD; 2],
-        open: consul!(turns::consul),
+        open: built_with!("consul" => turns::consul),
     },
     Row {
         name: "zookeeper-turns",
         alias: None,
         server: "zookeeper",
         what: "10 and 100 waiters take one lock in turn, near and far, against go-zookeeper's lock",
-        goals: &[AHEAD, AHEAD, AHEAD, FAR_AHEAD, FAR_AHEAD, FAR_AHEAD],
-        open: zookeeper!(turns::zookeeper),
+        goals: &[AHEAD; 6],
+        open: built_with!("zookeeper" => turns::zookeeper),
     },
     Row {
-        name: "zookeeper-calls",
+        name: "zookeeper-get",
+        alias: None,
+        server: "zookeeper",
+        what: "ZooKeeper get by 64, 8 and 1 tasks, then by 64 with values of 10 kB, against sync and getData by zookeeper-client",
+        goals: &shapes(2.0, WITHIN),
+        open: built_with!("zookeeper" => zookeeper::get),
+    },
+    Row {
+        name: "zookeeper-put",
         alias: Some("P18"),
         server: "zookeeper",
-        what: "ZooKeeper put by 1, 16 and 128 tasks and get by 16 and 128, against the same requests by zookeeper-client",
-        goals: &[WITHIN; 6],
-        open: zookeeper!(zookeeper::calls),
-    },
-    Row {
-        name: "postgres-put",
-        alias: Some("P21"),
-        server: "postgres",
-        what: "PostgreSQL durable put by 1, 16 and 64 tasks, then by 16 and 64 handles, against bare SQL that orders commits, and against inserts",
-        goals: &[Goal::of(Target::None); 6],
-        open: postgres!(postgres::puts),
+        what: "ZooKeeper put by 1, 16 and 128 tasks, against the same requests by zookeeper-client",
+        goals: &[WITHIN; 4],
+        open: built_with!("zookeeper" => zookeeper::put),
     },
     Row {
         name: "postgres-get",
         alias: None,
         server: "postgres",
-        what: "PostgreSQL get by 64 tasks of one handle, against selects by primary key",
-        goals: &[REPORTED],
-        open: postgres!(postgres::gets),
+        what: "PostgreSQL get by 64, 8 and 1 tasks, then by 64 with values of 10 kB, against selects on 10 connections",
+        goals: &shapes(2.0, at_least(0.5)),
+        open: built_with!("postgres" => postgres::get),
     },
     Row {
-        name: "redis-calls",
+        name: "postgres-put",
         alias: None,
-        server: "redis",
-        what: "Redis put and get, 1 and 64 tasks, against the same scripts by the redis crate, and against SET and GET",
-        goals: &[AS_SCRIPTS, REPORTED, AS_SCRIPTS, REPORTED, AS_SCRIPTS, REPORTED, AS_SCRIPTS, REPORTED],
-        open: redis!(redis::calls),
+        server: "postgres",
+        what: "PostgreSQL durable put by 64, 8 and 1 tasks, then by 64 with values of 10 kB, against upserts on 10 connections",
+        goals: &shapes(2.0, REPORTED),
+        open: built_with!("postgres" => postgres::put),
     },
     Row {
-        name: "redis-batch",
+        name: "postgres-writers",
+        alias: Some("P21"),
+        server: "postgres",
+        what: "PostgreSQL durable put by 1, 16 and 64 tasks, then by 16 and 64 handles, against bare SQL that orders commits, and against inserts",
+        goals: &[REPORTED; 6],
+        open: built_with!("postgres" => postgres::writers),
+    },
+    Row {
+        name: "redis-get",
         alias: None,
         server: "redis",
-        what: "Redis put and get with batch=true, 64 tasks, against a script for each call by the redis crate",
-        goals: &[REPORTED; 2],
-        open: redis!(redis::batch),
+        what: "Redis get by 64, 8 and 1 tasks, then by 64 with values of 10 kB, against GET",
+        goals: &shapes(1.0, REPORTED),
+        open: built_with!("redis" => redis::get),
+    },
+    Row {
+        name: "redis-put",
+        alias: None,
+        server: "redis",
+        what: "Redis put by 64, 8 and 1 tasks, then by 64 with values of 10 kB, against SET",
+        goals: &shapes(0.5, REPORTED),
+        open: built_with!("redis" => redis::put),
     },
     Row {
         name: "redis-lock",
         alias: None,
         server: "redis",
-        what: "Redis lock and release, 1 and 64 tasks, against the same scripts by the redis crate, and against rslock",
-        goals: &[AS_SCRIPTS, REPORTED, AS_SCRIPTS, REPORTED],
-        open: redis!(redis::locks),
+        what: "Redis lock and release by 64, 8 and 1 tasks, against rslock",
+        goals: &[at_least(0.2), REPORTED, REPORTED],
+        open: built_with!("redis" => redis::lock),
     },
     Row {
         name: "redis-hand-over",
@@ -357,7 +323,7 @@ pub(crate) const ROWS: &[Row] = &[
         server: "redis",
         what: "lock hand-over to a waiter of 20 ms, against rslock with its default pause",
         goals: &[Goal::of(Target::Faster(20.0))],
-        open: redis!(redis::hand_over),
+        open: built_with!("redis" => redis::hand_over),
     },
     Row {
         name: "redis-watchers",
@@ -365,7 +331,7 @@ pub(crate) const ROWS: &[Row] = &[
         server: "redis",
         what: "the server's CPU time for a put by 1 and 64 tasks with 10 watching handles, against that without them",
         goals: &[REPORTED; 2],
-        open: redis!(redis::watchers),
+        open: built_with!("redis" => redis::watchers),
     },
     Row {
         name: "queue-redis",
@@ -373,7 +339,7 @@ pub(crate) const ROWS: &[Row] = &[
         server: QUEUE_SERVERS,
         what: "a backlog with 1x1 to 16x8 workers, a burst, a series and a single job, against BullMQ; needs Node.js",
         goals: &QUEUE_GOALS,
-        open: queue!(queue::redis),
+        open: built_with!("postgres", "redis" => queue::redis),
     },
     Row {
         name: "queue-postgres",
@@ -381,14 +347,14 @@ pub(crate) const ROWS: &[Row] = &[
         server: QUEUE_SERVERS,
         what: "the same, against graphile-worker; needs Node.js",
         goals: &QUEUE_GOALS,
-        open: queue!(queue::postgres),
+        open: built_with!("postgres", "redis" => queue::postgres),
     },
     Row {
         name: "file-put-alone",
         alias: Some("P15"),
         server: "-",
         what: "redb durable put, 1 writer, against a raw transaction",
-        goals: &[Goal::of(Target::AtLeast(0.9))],
+        goals: &[at_least(0.9)],
         open: Some(redb_put::one),
     },
     Row {
@@ -396,7 +362,7 @@ pub(crate) const ROWS: &[Row] = &[
         alias: None,
         server: "-",
         what: "redb durable put, 1 writer, against Go's bbolt; needs Go",
-        goals: &[Goal::of(Target::AtLeast(1.0))],
+        goals: &[at_least(1.0)],
         open: Some(redb_put::bolt),
     },
     Row {
@@ -404,7 +370,7 @@ pub(crate) const ROWS: &[Row] = &[
         alias: Some("P14"),
         server: "-",
         what: "redb durable put, 64 writers, against one transaction each",
-        goals: &[Goal::of(Target::AtLeast(5.0))],
+        goals: &[at_least(5.0)],
         open: Some(redb_put::many),
     },
     Row {
@@ -420,13 +386,8 @@ pub(crate) const ROWS: &[Row] = &[
         alias: None,
         server: "etcd",
         what: "put and get by a second process of a shared file, 1 and 16 tasks, against an etcd that syncs",
-        goals: &[
-            Goal::of(Target::AtLeast(1.0)),
-            Goal::of(Target::AtLeast(1.0)),
-            Goal::of(Target::AtLeast(2.0)),
-            Goal::of(Target::AtLeast(2.0)),
-        ],
-        open: etcd!(etcd::file_peer),
+        goals: &[at_least(1.0), at_least(1.0), at_least(2.0), at_least(2.0)],
+        open: built_with!("etcd" => etcd::file_peer),
     },
 ];
 

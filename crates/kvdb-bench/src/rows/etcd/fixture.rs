@@ -2,25 +2,23 @@
 
 use std::future::Future;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use etcd_client::{Client, ConnectOptions};
 use kvdb_core::{Handle, Options};
 use kvdb_servers::{Etcd, EtcdSetup};
-use tokio::runtime::Runtime;
 
 use crate::pairs::Work;
+use crate::rows::calls::Host;
 use crate::rows::keys::DOMAIN;
-use crate::rows::tasks::{median, run_tasks};
+use crate::rows::latency::median;
 use crate::rows::{Failure, Setup};
 
 /// The fields are dropped in this order: clients, runtime, server.
 pub(super) struct Fixture {
     pub(super) kv: Handle,
     pub(super) raw: Client,
-    pub(super) runtime: Runtime,
-    endpoints: Vec<String>,
-    _server: Etcd,
+    pub(super) host: Arc<Host<Etcd>>,
 }
 
 impl Fixture {
@@ -32,35 +30,20 @@ impl Fixture {
     /// Like `open`, with options for the first handle.
     pub(super) fn open_with(setup: &Setup<'_>, options: Options) -> Result<Arc<Self>, Failure> {
         let etcd = EtcdSetup::default().extra_args(["--quota-backend-bytes=8589934592"]);
-        let server = Etcd::start(if setup.fsync { etcd.fsync() } else { etcd })?;
-        let endpoints = server.endpoints();
-        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-        let (kv, raw) =
-            runtime.block_on(async { Ok::<_, Failure>((ours(&endpoints, options).await?, raw(&endpoints).await?)) })?;
-        Ok(Arc::new(Self { kv, raw, runtime, endpoints, _server: server }))
+        let host = Host::new(Etcd::start(if setup.fsync { etcd.fsync() } else { etcd })?)?;
+        let kv = host.runtime.block_on(ours(&host.server.endpoints(), options))?;
+        let raw = host.runtime.block_on(raw(&host.server.endpoints()))?;
+        Ok(Arc::new(Self { kv, raw, host }))
     }
 
     /// Opens another handle with its own connection.
     pub(super) fn handle(&self) -> Result<Handle, Failure> {
-        self.runtime.block_on(ours(&self.endpoints, Options::new()))
+        self.host.runtime.block_on(ours(&self.host.server.endpoints(), Options::new()))
     }
 
     /// Opens another raw client with its own connection.
     pub(super) fn client(&self) -> Result<Client, Failure> {
-        self.runtime.block_on(raw(&self.endpoints))
-    }
-
-    /// See [`run_tasks`].
-    pub(super) fn run_tasks<F>(
-        &self,
-        tasks: usize,
-        window: Duration,
-        worker: impl Fn(usize, Instant) -> F,
-    ) -> Result<Work, Failure>
-    where
-        F: Future<Output = Result<u64, Failure>> + Send + 'static,
-    {
-        run_tasks(&self.runtime, tasks, window, worker)
+        self.host.runtime.block_on(raw(&self.host.server.endpoints()))
     }
 
     /// See [`median`].
@@ -68,7 +51,7 @@ impl Fixture {
     where
         F: Future<Output = Result<Duration, Failure>> + Send + 'static,
     {
-        median(&self.runtime, window, one)
+        median(&self.host.runtime, window, one)
     }
 }
 

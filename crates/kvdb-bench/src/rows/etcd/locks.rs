@@ -9,7 +9,7 @@ use kvdb_core::KvdbExt;
 use super::fixture::{Fixture, absolute};
 use crate::pairs::{Pair, side};
 use crate::rows::keys::value;
-use crate::rows::tasks::our_hand_over;
+use crate::rows::latency::our_hand_over;
 use crate::rows::{Failure, Setup};
 
 /// Enough for several hand-overs; one by etcd's Lock call takes 100 ms or more.
@@ -121,7 +121,7 @@ async fn raw_acquire(mut kv: KvClient, lease: i64) -> Result<Duration, Failure> 
 type Owner = (LockClient, i64);
 
 fn owner(fixture: &Fixture, client: Client) -> Result<Owner, Failure> {
-    let lease = fixture.runtime.block_on(client.lease_client().grant(RAW_LEASE, None))?.id();
+    let lease = fixture.host.runtime.block_on(client.lease_client().grant(RAW_LEASE, None))?.id();
     Ok((client.lock_client(), lease))
 }
 

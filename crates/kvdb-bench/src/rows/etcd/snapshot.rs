@@ -19,7 +19,7 @@ const BATCH: usize = 100;
 
 pub(in crate::rows) fn snapshot(setup: &Setup<'_>) -> Result<Vec<Pair>, Failure> {
     let fixture = Fixture::open(setup)?;
-    fixture.runtime.block_on(async {
+    fixture.host.runtime.block_on(async {
         for first in (0..KEYS).step_by(BATCH) {
             let puts = (first..first + BATCH).map(|n| kvdb_core::txn::put(key(n), value()));
             puts.fold(fixture.kv.txn(), |txn, put| txn.then(put)).await?.or_err()?;

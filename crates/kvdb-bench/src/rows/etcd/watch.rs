@@ -22,10 +22,10 @@ pub(in crate::rows) fn watch(setup: &Setup<'_>) -> Result<Vec<Pair>, Failure> {
 }
 
 fn running(fixture: &Arc<Fixture>) -> Result<Pair, Failure> {
-    let watch = Arc::new(Mutex::new(fixture.runtime.block_on(fixture.kv.watch_key(KEY).into_future())?));
+    let watch = Arc::new(Mutex::new(fixture.host.runtime.block_on(fixture.kv.watch_key(KEY).into_future())?));
     // Request the previous entry, as every kvdb watch does in order to report it on deletion.
     let options = Some(WatchOptions::new().with_prev_key());
-    let raw_watch = fixture.runtime.block_on(fixture.raw.watch_client().watch(absolute(RAW_KEY), options))?;
+    let raw_watch = fixture.host.runtime.block_on(fixture.raw.watch_client().watch(absolute(RAW_KEY), options))?;
     let raw_watch = Arc::new(Mutex::new(raw_watch));
     let (ours, raw) = (Arc::clone(fixture), Arc::clone(fixture));
     Ok(Pair {

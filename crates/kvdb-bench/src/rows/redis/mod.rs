@@ -1,9 +1,8 @@
-//! Redis, compared with kvdb's scripts sent by the `redis` crate, with plain commands, and with `rslock`.
+//! Redis, compared with plain commands and with `rslock`.
 
 mod calls;
 mod fixture;
-mod locks;
-mod recording;
+mod hand_over;
 
-pub(super) use calls::{batch, calls, watchers};
-pub(super) use locks::{hand_over, locks};
+pub(super) use calls::{get, lock, put, watchers};
+pub(super) use hand_over::hand_over;
