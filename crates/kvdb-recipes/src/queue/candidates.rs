@@ -1,4 +1,4 @@
-//! The waiting jobs that a dispatcher has found, and how it avoids other dispatchers.
+//! The waiting jobs that a dispatcher has found, and how `run_until` avoids other dispatchers.
 //!
 //! If all dispatchers claimed at the head of the queue, most of their claims would *collide*, that is, lose to another
 //! dispatcher. After a collision, a dispatcher therefore continues at a random position among the first waiting jobs. The
@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use super::claim::ClaimOutcome;
 use super::finder::{self, Amount, JobRequest, WaitHints};
 use super::layout::Candidate;
+use super::next::SinglePicks;
 use super::restored::check_claims;
 use super::{Job, Queue, SPREAD_LASTS};
 
@@ -28,19 +29,30 @@ const MOST_IDS: usize = 448;
 const SPREAD_PER_CLAIM: usize = 56;
 const WIDEST_SPREAD: usize = 1024;
 
-#[derive(Default)]
 pub(super) struct Candidates {
     /// The jobs that need a second request. They are claimed first and never go stale, even if the store is slower than
     /// [`IDS_MAX_AGE`].
     again: VecDeque<Candidate>,
     free: VecDeque<Candidate>,
     searched: Option<Instant>,
-    /// How many jobs of the last search were taken.
+    strategy: Strategy,
+}
+
+/// How a dispatcher asks for jobs, and what it does after a collision.
+enum Strategy {
+    /// For `next`. It is `None` until the first search, and after a search that has found no job.
+    Single(Option<SinglePicks>),
+    /// For `run_until`.
+    Runs(Runs),
+}
+
+/// Claims the jobs of one search in a row, until a claim is lost.
+#[derive(Default)]
+struct Runs {
+    /// How many claims were sent since the last search.
     taken: usize,
     /// How many batches in a row have lost a claim.
     misses: usize,
-    /// Whether a job of the last search was lost. A batch that was in flight by then is no further miss.
-    has_missed: bool,
     contention: Option<Contention>,
 }
 
@@ -53,6 +65,11 @@ struct Contention {
 }
 
 impl Candidates {
+    pub(super) fn new(queue: &Queue) -> Self {
+        let strategy = if queue.is_supervised { Strategy::Runs(Runs::default()) } else { Strategy::Single(None) };
+        Self { again: VecDeque::new(), free: VecDeque::new(), searched: None, strategy }
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.again.is_empty() && self.free.is_empty()
     }
@@ -71,19 +88,20 @@ impl Candidates {
     }
 
     pub(super) async fn search(&mut self, queue: &Queue, has_watch_lock: bool) -> Result<WaitHints> {
-        check_claims(queue, queue.ttl).await?;
-        self.contention.take_if(|contention| contention.at.elapsed() >= SPREAD_LASTS);
-        let taken = std::mem::take(&mut self.taken);
-        self.searched = Some(Instant::now());
-        self.has_missed = false;
-        let request = JobRequest {
-            number: queue.shared.finder.count_requests(taken as u64),
-            has_watch_lock,
-            spread: self.contention.map_or(1, |contention| contention.spread),
-            misses: self.misses + usize::from(self.contention.is_some()),
-            amount: Amount::Many((2 * taken).clamp(FEWEST_IDS, MOST_IDS)),
+        let request = match &mut self.strategy {
+            Strategy::Single(picks) => picks.get_or_insert_with(|| SinglePicks::new(queue, has_watch_lock)).request,
+            Strategy::Runs(runs) => {
+                check_claims(queue, queue.ttl).await?;
+                runs.request(queue, has_watch_lock)
+            }
         };
+        self.searched = Some(Instant::now());
         let found = finder::find(queue, request).await?;
+        if let Strategy::Single(picks) = &mut self.strategy
+            && found.candidates.is_empty()
+        {
+            *picks = None;
+        }
         self.free = found.candidates;
         Ok(found.hints)
     }
@@ -93,29 +111,46 @@ impl Candidates {
     pub(super) fn take(&mut self, count: usize, finishes: &[Arc<Job>]) -> Vec<Candidate> {
         let next = std::iter::from_fn(|| self.again.pop_front().or_else(|| self.free.pop_front()));
         let mut ids: HashSet<Arc<str>> = finishes.iter().map(|job| job.id.as_str().into()).collect();
-        let taken = Vec::from_iter(next.filter(|it| ids.insert(Arc::clone(&it.id))).take(count));
-        self.taken += taken.len();
-        taken
+        next.filter(|it| ids.insert(Arc::clone(&it.id))).take(count).collect()
     }
 
     /// Records the outcomes of a batch's claims.
-    pub(super) fn note(&mut self, claims: &[Result<ClaimOutcome>]) {
-        let mut is_taken = false;
-        let mut is_gone = false;
-        for claimed in claims {
-            match claimed {
-                Ok(ClaimOutcome::NeedsSecondRequest(candidate)) => self.again.push_back(candidate.clone()),
-                Ok(ClaimOutcome::Taken) => is_taken = true,
-                Ok(ClaimOutcome::Gone) => is_gone = true,
-                Ok(ClaimOutcome::Won(_) | ClaimOutcome::Moved) | Err(_) => {}
+    pub(super) fn note(&mut self, queue: &Queue, claims: &[Result<ClaimOutcome>]) {
+        for outcome in claims.iter().flatten() {
+            match outcome {
+                ClaimOutcome::NeedsSecondRequest(candidate) => self.again.push_back(candidate.clone()),
+                ClaimOutcome::Taken | ClaimOutcome::Gone => self.free.clear(),
+                ClaimOutcome::Won(_) | ClaimOutcome::Moved => {}
+            }
+            if let Strategy::Single(Some(picks)) = &mut self.strategy {
+                picks.note(queue, outcome);
             }
         }
+        if let Strategy::Runs(runs) = &mut self.strategy {
+            runs.note(claims);
+        }
+    }
+}
+
+impl Runs {
+    fn request(&mut self, queue: &Queue, has_watch_lock: bool) -> JobRequest {
+        self.contention.take_if(|contention| contention.at.elapsed() >= SPREAD_LASTS);
+        let taken = std::mem::take(&mut self.taken);
+        JobRequest {
+            number: queue.shared.finder.count_requests(taken as u64),
+            has_watch_lock,
+            spread: self.contention.map_or(1, |contention| contention.spread),
+            misses: self.misses + usize::from(self.contention.is_some()),
+            amount: Amount::Many((2 * taken).clamp(FEWEST_IDS, MOST_IDS)),
+        }
+    }
+
+    fn note(&mut self, claims: &[Result<ClaimOutcome>]) {
+        self.taken += claims.len();
+        let is_taken = claims.iter().any(|claim| matches!(claim, Ok(ClaimOutcome::Taken)));
+        let is_gone = claims.iter().any(|claim| matches!(claim, Ok(ClaimOutcome::Gone)));
         if !is_taken && !is_gone {
             self.misses = if claims.is_empty() { self.misses } else { 0 };
-            return;
-        }
-        self.free.clear();
-        if std::mem::replace(&mut self.has_missed, true) {
             return;
         }
         self.misses += 1;

@@ -1,4 +1,4 @@
-//! Sends claims, for [`Queue::next`] and for the dispatcher.
+//! Sends the claims and finishes of a dispatcher.
 //!
 //! The first request assumes that the job has never been tried. If it has, the reply contains its attempt count, and a
 //! second request claims the job provided that the count is unchanged. A parked job also needs two requests: one reads

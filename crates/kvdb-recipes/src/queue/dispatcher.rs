@@ -1,22 +1,21 @@
-//! Each `run_until` call has a dispatcher, which finishes completed jobs and claims new ones for all free slots. A *slot*
-//! is the capacity to run one job, and there are `concurrency` of them.
+//! The claim loop. Each call to `run_until` or `next` has a dispatcher, which finishes completed jobs and claims new ones
+//! for all free slots. A *slot* is the capacity to run one job. `run_until` has `concurrency` of them, and `next` has one.
 //!
 //! With NATIVE_TXN, the finishes and claims are sent as one batch. A batch contains whatever accumulated during the
-//! previous request, so no timer is needed to fill it. A busy dispatcher with many slots keeps two batches in flight, so that its work
-//! overlaps with the server's. The caller's future polls the dispatcher, so no jobs are claimed while that future is not being polled.
+//! previous request, so no timer is needed to fill it. The caller's future polls the dispatcher, so no jobs are claimed
+//! while that future is not being polled.
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 
 use futures_util::future::{OptionFuture, join};
-use futures_util::stream::{FuturesOrdered, StreamExt as _};
 use kvdb_core::backend::Backoff;
 use kvdb_core::{Error, ErrorKind, Kvdb as _, Result};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::candidates::Candidates;
-use super::claim::{ClaimOutcome, Replies, claim_and_finish};
+use super::claim::{ClaimOutcome, claim_and_finish};
 use super::finder::WaitHints;
 use super::layout::Candidate;
 use super::waiter::{Heartbeat, Waiter};
@@ -32,33 +31,6 @@ const MOST_SINGLE_CLAIMS: usize = 16;
 
 /// The most claims in the first batch, which is sent before any job sizes are known.
 const FIRST_CLAIMS: usize = 8;
-
-/// With fewer slots, two small batches cost the server more than their overlap gains.
-const FEWEST_SLOTS_TO_OVERLAP: usize = 16;
-
-/// A batch that has been answered.
-struct Answered {
-    finishes: Vec<Arc<Job>>,
-    claims: usize,
-    replies: Replies,
-}
-
-impl Answered {
-    /// Returns how many slots the batch has occupied.
-    fn size(&self) -> usize {
-        self.finishes.len().max(self.claims)
-    }
-
-    fn has_failed(&self) -> bool {
-        self.replies.finishes.iter().any(Result::is_err) || self.replies.claims.iter().any(Result::is_err)
-    }
-}
-
-async fn exchange(queue: &Queue, finishes: Vec<Arc<Job>>, candidates: Vec<Candidate>) -> Answered {
-    let claims = candidates.len();
-    let replies = claim_and_finish(queue, candidates, finishes.iter().map(|job| job.finish_step()).collect()).await;
-    Answered { finishes, claims, replies }
-}
 
 /// How the work of a slot has ended.
 pub(super) enum SlotEnd {
@@ -85,6 +57,7 @@ pub(super) struct Dispatcher<'a> {
     supervisor: &'a Supervisor<'a>,
     starts: mpsc::UnboundedSender<Job>,
     ends: mpsc::UnboundedReceiver<SlotEnd>,
+    slots: usize,
     running: usize,
     done: VecDeque<Arc<Job>>,
     /// A finish has failed. The dispatcher neither claims nor waits for jobs until that finish has succeeded or its job is lost.
@@ -115,10 +88,11 @@ impl<'a> Dispatcher<'a> {
             supervisor,
             starts,
             ends,
+            slots: if queue.is_supervised { queue.concurrency } else { 1 },
             running: 0,
             done: VecDeque::new(),
             is_retrying_finish: false,
-            candidates: Candidates::default(),
+            candidates: Candidates::new(queue),
             position: Position::Busy,
             heartbeat: Heartbeat::default(),
             hints: WaitHints::default(),
@@ -138,12 +112,14 @@ impl<'a> Dispatcher<'a> {
         let mut claim_backoff = Backoff::new();
         let mut finish_backoff = Backoff::new();
         loop {
-            self.collect_ends();
+            while let Ok(end) = self.ends.try_recv() {
+                self.note_end(end);
+            }
             self.paused_until.take_if(|until| *until <= Instant::now());
             let is_stopping = self.supervisor.is_stopping();
             let is_paused = self.paused_until.is_some() || self.is_retrying_finish;
             let may_claim = !is_stopping && !is_paused && !matches!(self.position, Position::Idle(_));
-            let result = if may_claim && self.running < self.queue.concurrency {
+            let result = if may_claim && self.running < self.slots {
                 self.finish_and_claim().await.inspect(|()| claim_backoff.reset())
             } else if !self.done.is_empty() {
                 if let Err(error) = self.finish().await {
@@ -160,6 +136,10 @@ impl<'a> Dispatcher<'a> {
                 self.wait(is_stopping).await
             };
             if let Err(error) = result {
+                // `next` has no jobs to finish during a pause, so it starts again with a new dispatcher.
+                if !self.queue.is_supervised {
+                    return Err(error);
+                }
                 self.paused_until = Instant::now().checked_add(claim_backoff.next_after(&error));
                 self.position = Position::Busy;
                 self.candidates.clear();
@@ -194,12 +174,6 @@ impl<'a> Dispatcher<'a> {
         Ok(())
     }
 
-    fn collect_ends(&mut self) {
-        while let Ok(end) = self.ends.try_recv() {
-            self.note_end(end);
-        }
-    }
-
     fn note_end(&mut self, end: SlotEnd) {
         self.running -= 1;
         if let SlotEnd::Done(job) = end {
@@ -219,7 +193,7 @@ impl<'a> Dispatcher<'a> {
     }
 
     async fn finish(&mut self) -> Result<()> {
-        let finishes = self.take_finishes(MOST_IN_BATCH);
+        let finishes = self.take_finishes();
         self.send(finishes, Vec::new()).await
     }
 
@@ -241,65 +215,19 @@ impl<'a> Dispatcher<'a> {
         if self.supervisor.is_stopping() {
             return Ok(());
         }
-        if sends_batches && self.queue.concurrency >= FEWEST_SLOTS_TO_OVERLAP && matches!(self.position, Position::Busy)
-        {
-            return self.overlap_batches().await;
-        }
-        let finishes = if sends_batches { self.take_finishes(MOST_IN_BATCH) } else { Vec::new() };
-        let slots = self.queue.concurrency.saturating_sub(self.running + self.done.len());
+        let finishes = if sends_batches { self.take_finishes() } else { Vec::new() };
+        let free = self.slots.saturating_sub(self.running + self.done.len());
         let most = if sends_batches { self.most_in_batch() } else { MOST_SINGLE_CLAIMS };
-        let candidates = self.candidates.take(slots.min(self.most_claims).min(most).min(self.batch_limit), &finishes);
+        let candidates = self.candidates.take(free.min(self.most_claims).min(most).min(self.batch_limit), &finishes);
         // In a burst, the next waiter gets the lock while this one claims.
         let early = if self.candidates.is_empty() { None } else { self.take_waiter() };
         let running = self.running;
         join(self.send(finishes, candidates), OptionFuture::from(early.map(Waiter::leave))).await.0?;
         // Give up the watch lock, so that jobs arriving one at a time go to the waiting workers in turn.
-        if self.running > running && (self.hints.has_other_waiters || self.running == self.queue.concurrency) {
+        if self.running > running && (self.hints.has_other_waiters || self.running == self.slots) {
             self.leave().await;
         }
         Ok(())
-    }
-
-    /// Sends batches for half of the slots each, two at a time, until the known candidates run out. No batch is in flight afterwards,
-    /// because a search would list its jobs as waiting.
-    async fn overlap_batches(&mut self) -> Result<()> {
-        let most = self.queue.concurrency.div_ceil(2).min(self.most_in_batch());
-        let mut in_flight = FuturesOrdered::new();
-        let mut occupied = 0;
-        loop {
-            self.collect_ends();
-            let may_send = in_flight.len() < 2 && !self.supervisor.is_stopping();
-            if may_send && !self.candidates.is_empty() && self.running + occupied < self.queue.concurrency {
-                let finishes = self.take_finishes(most);
-                let slots = self.queue.concurrency.saturating_sub(self.running + self.done.len() + occupied);
-                let candidates =
-                    self.candidates.take(slots.min(self.most_claims).min(most).min(self.batch_limit), &finishes);
-                occupied += finishes.len().max(candidates.len());
-                in_flight.push_back(exchange(self.queue, finishes, candidates));
-                continue;
-            }
-            let answered = tokio::select! {
-                biased;
-                answered = in_flight.next() => answered,
-                Some(end) = self.ends.recv(), if may_send => {
-                    self.note_end(end);
-                    continue;
-                }
-            };
-            let Some(answered) = answered else { return Ok(()) };
-            if answered.has_failed() {
-                // Settling a failure can take a TTL, so the other batch goes first.
-                let other = match in_flight.next().await {
-                    Some(other) => self.settle(other).await,
-                    None => Ok(()),
-                };
-                return self.settle(answered).await.and(other);
-            }
-            occupied -= answered.size();
-            self.settle(answered).await?;
-            // This drops stale candidates.
-            self.candidates.needs_search();
-        }
     }
 
     fn most_in_batch(&self) -> usize {
@@ -312,9 +240,9 @@ impl<'a> Dispatcher<'a> {
         self.queue.kv.limits().batch_bytes / 2
     }
 
-    /// Removes the jobs that fit into one batch from `done`, but no more than `most`.
-    fn take_finishes(&mut self, most: usize) -> Vec<Arc<Job>> {
-        let most = if self.queue.batch_store().is_some() { self.most_in_batch().min(most) } else { most };
+    /// Removes the jobs that fit into one batch from `done`.
+    fn take_finishes(&mut self) -> Vec<Arc<Job>> {
+        let most = if self.queue.batch_store().is_some() { self.most_in_batch() } else { MOST_IN_BATCH };
         let most_bytes = self.most_bytes();
         let mut bytes = 0;
         // `done` can contain both a lost attempt and the next attempt of one job, but a transaction may write each key
@@ -328,16 +256,12 @@ impl<'a> Dispatcher<'a> {
         self.done.drain(..count).collect()
     }
 
+    /// Sends a batch, and starts the jobs that it has claimed. If several parts have failed, returns one of their errors.
     async fn send(&mut self, finishes: Vec<Arc<Job>>, candidates: Vec<Candidate>) -> Result<()> {
-        let answered = exchange(self.queue, finishes, candidates).await;
-        self.settle(answered).await
-    }
-
-    /// Starts the jobs that a batch has claimed. If several parts have failed, returns one of their errors.
-    async fn settle(&mut self, answered: Answered) -> Result<()> {
-        let size = answered.size();
-        let Answered { finishes, claims, replies } = answered;
-        let is_alone = finishes.len() + claims == 1;
+        let size = finishes.len().max(candidates.len());
+        let is_alone = finishes.len() + candidates.len() == 1;
+        let steps = finishes.iter().map(|job| job.finish_step()).collect();
+        let replies = claim_and_finish(self.queue, candidates, steps).await;
         let mut failure = None;
         let queued = self.done.len();
         for (job, reply) in finishes.into_iter().zip(replies.finishes) {
@@ -352,7 +276,7 @@ impl<'a> Dispatcher<'a> {
         // Failed finishes are requeued behind those that did not fit into this batch, so the flag stays set until `done`
         // is empty.
         self.is_retrying_finish = self.done.len() > queued || (self.is_retrying_finish && !self.done.is_empty());
-        self.candidates.note(&replies.claims);
+        self.candidates.note(self.queue, &replies.claims);
         let mut largest = None;
         for claimed in replies.claims {
             match claimed {

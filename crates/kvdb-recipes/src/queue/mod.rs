@@ -7,8 +7,8 @@
 //! | [`claim`] | sends claims and reads their replies |
 //! | [`waiter`] | what a worker does while no job is waiting |
 //! | [`job`], [`outcome`], [`retry_policy`] | a claimed job, how its attempt ends, and whether it gets another |
-//! | [`next`] | the worker behind [`Queue::next`] |
-//! | [`worker`], [`dispatcher`], [`candidates`] | the worker behind [`Queue::run_until`], which claims and finishes many jobs with one request |
+//! | [`dispatcher`], [`candidates`] | the claim loop, which claims and finishes many jobs with one request |
+//! | [`next`], [`worker`] | how [`Queue::next`] and [`Queue::run_until`] run that loop |
 //! | [`leases`], [`restored`] | the leases of claims, and claims that have lost theirs in an import |
 //! | [`delayed`], [`admin`], [`listing`] | the methods for producers and operators |
 //!

@@ -1,17 +1,21 @@
-//! Claims a single job, for [`Queue::next`].
+//! Claims a single job, for [`Queue::next`], by running a dispatcher until it has started that job.
 
-use std::ops::ControlFlow;
+use std::future::poll_fn;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::Poll;
 
+use futures_util::FutureExt as _;
 use kvdb_core::Result;
 use parking_lot::Mutex;
+use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use super::claim::{ClaimOutcome, claim_and_finish};
-use super::finder::{self, Amount, JobRequest, WaitHints};
+use super::claim::ClaimOutcome;
+use super::dispatcher::Dispatcher;
+use super::finder::{Amount, JobRequest};
 use super::restored::check_claims;
-use super::waiter::{Heartbeat, Waiter};
-use super::{Job, Queue, SPREAD_LASTS};
+use super::{Job, Queue, SPREAD_LASTS, runtime_ended};
+use crate::supervisor::Supervisor;
 
 /// Under contention, a worker picks at random among at most this many jobs.
 const WIDEST_SPREAD: usize = 64;
@@ -37,65 +41,53 @@ impl Contention {
 /// Claims a job, and waits for one if necessary. After an error, the worker has lost its position among the idle workers.
 pub(super) async fn wait_and_claim(queue: &Queue) -> Result<Job> {
     check_claims(queue, queue.ttl).await?;
-    let mut hints = match claim_first(queue, &mut None).await? {
-        ControlFlow::Break(job) => return Ok(job),
-        ControlFlow::Continue(hints) => hints,
-    };
-    let heartbeat = Heartbeat::default();
-    let mut waiter = None;
-    let waiting = async {
-        loop {
-            waiter.get_or_insert_with(|| Waiter::enter(queue, &heartbeat)).wait(queue, hints).await?;
-            hints = match claim_first(queue, &mut waiter).await? {
-                ControlFlow::Break(job) => return Ok(job),
-                ControlFlow::Continue(hints) => hints,
-            };
+    let supervisor = Supervisor::new(&queue.kv, &queue.name, queue.drain);
+    let (starts, mut started) = mpsc::unbounded_channel();
+    let (_ends, ended) = mpsc::unbounded_channel();
+    let mut dispatching = Box::pin(Dispatcher::new(queue, &supervisor, starts, ended).run());
+    // The job must leave the channel in the poll that has put it there. If it were dropped there, its attempt would count.
+    let first_job = poll_fn(|context| {
+        let polled = dispatching.poll_unpin(context);
+        match started.try_recv() {
+            Ok(job) => Poll::Ready(Ok(job)),
+            Err(_) => polled.map(|ended| Err(ended.err().unwrap_or_else(runtime_ended))),
         }
-    };
-    queue.kv.engine().within(heartbeat.during(waiting)).await
+    });
+    queue.kv.engine().within(first_job).await
 }
 
-/// Claims the first waiting job. Without the watch lock, leaves the first jobs to the workers that are already idle.
-async fn claim_first(queue: &Queue, waiter: &mut Option<Waiter>) -> Result<ControlFlow<Job, WaitHints>> {
-    let has_watch_lock = waiter.is_some();
-    let finder = &queue.shared.finder;
-    let contention = &queue.shared.contention;
-    let spread = contention.spread();
-    let mut request =
-        JobRequest { number: finder.count_requests(1), has_watch_lock, spread, misses: 0, amount: Amount::One };
-    let mut next_spread = spread / 2;
-    let mut conflicts = 0_u32;
-    let mut candidate = None;
-    loop {
-        if candidate.is_none() {
-            let mut found = finder::find(queue, request).await?;
-            candidate = found.candidates.pop_front();
-            if candidate.is_none() {
-                return Ok(ControlFlow::Continue(found.hints));
+/// How `next` avoids other workers while jobs are waiting. It takes one job at a time from the search that the clones
+/// share, and stays as close to the head of the queue as it can.
+pub(super) struct SinglePicks {
+    pub(super) request: JobRequest,
+    conflicts: u32,
+}
+
+impl SinglePicks {
+    pub(super) fn new(queue: &Queue, has_watch_lock: bool) -> Self {
+        let number = queue.shared.finder.count_requests(1);
+        let spread = queue.shared.contention.spread();
+        Self { request: JobRequest { number, has_watch_lock, spread, misses: 0, amount: Amount::One }, conflicts: 0 }
+    }
+
+    pub(super) fn note(&mut self, queue: &Queue, outcome: &ClaimOutcome) {
+        let Self { request, conflicts } = self;
+        let finder = &queue.shared.finder;
+        let contention = &queue.shared.contention;
+        match outcome {
+            ClaimOutcome::Won(_) => {
+                let spread = if *conflicts == 0 { request.spread / 2 } else { request.spread };
+                contention.spread.store(spread, Ordering::Relaxed);
             }
-        }
-        let mut replies = claim_and_finish(queue, Vec::from_iter(candidate.take()), Vec::new()).await;
-        let outcome = replies.claims.pop().transpose();
-        if outcome.is_err() {
-            *waiter = None;
-            replies.giving_back.wait().await;
-        }
-        match outcome? {
-            Some(ClaimOutcome::Won(claim)) => {
-                contention.spread.store(next_spread, Ordering::Relaxed);
-                return claim.into_job().map(ControlFlow::Break);
-            }
-            Some(ClaimOutcome::NeedsSecondRequest(tried)) => candidate = Some(tried),
-            Some(ClaimOutcome::Moved) | None => {}
+            ClaimOutcome::NeedsSecondRequest(_) | ClaimOutcome::Moved => {}
             // A cached id may be stale, so a missing job is not a sign of contention.
-            Some(ClaimOutcome::Gone) if finder.caches_ids() => request.misses += 1,
-            Some(ClaimOutcome::Gone | ClaimOutcome::Taken) => {
+            ClaimOutcome::Gone if finder.caches_ids() => request.misses += 1,
+            ClaimOutcome::Gone | ClaimOutcome::Taken => {
                 // Other workers want the same job, so pick from a wider range.
                 request.spread = (request.spread * 2).min(WIDEST_SPREAD);
                 request.misses = 0;
-                next_spread = request.spread;
                 *contention.last_conflict.lock() = Some(Instant::now());
-                conflicts += 1;
+                *conflicts += 1;
                 if conflicts.is_multiple_of(CONFLICTS_PER_SEARCH) {
                     request.number = finder.count_requests(1);
                 }
