@@ -3,6 +3,11 @@
 //! If all dispatchers claimed at the head of the queue, most of their claims would *collide*, that is, lose to another
 //! dispatcher. After a collision, a dispatcher therefore continues at a random position among the first waiting jobs. The
 //! size of that window is the *spread*. Every job in it is equally likely to be next, so none starves.
+//!
+//! A store cannot skip to a position, so a search has to list all names before it. The dispatcher therefore lists no
+//! further, and works from there towards the head, through the names that it has paid for. Its next collision shows that
+//! the others have been working on these names too. It then searches again, because trying the remaining names would lose
+//! more claims than the search costs.
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
@@ -136,12 +141,13 @@ impl Runs {
     fn request(&mut self, queue: &Queue, has_watch_lock: bool) -> JobRequest {
         self.contention.take_if(|contention| contention.at.elapsed() >= SPREAD_LASTS);
         let taken = std::mem::take(&mut self.taken);
+        let ids = if self.contention.is_some() { FEWEST_IDS } else { (2 * taken).clamp(FEWEST_IDS, MOST_IDS) };
         JobRequest {
             number: queue.shared.finder.count_requests(taken as u64),
             has_watch_lock,
             spread: self.contention.map_or(1, |contention| contention.spread),
             misses: self.misses + usize::from(self.contention.is_some()),
-            amount: Amount::Many((2 * taken).clamp(FEWEST_IDS, MOST_IDS)),
+            amount: Amount::Many(ids),
         }
     }
 

@@ -1,6 +1,7 @@
 //! Tests the dispatcher of `Queue::run_until`: the cost of its batches and their guarantees under faults
 //! (contract 13.16, 13.35).
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::future::{pending, ready};
 use std::pin::pin;
@@ -9,14 +10,14 @@ use std::time::Duration;
 
 use kvdb_core::prelude::*;
 use kvdb_recipes::{LockInspector, Queue, RunningJob};
-use kvdb_sim::Sim;
+use kvdb_sim::{Profile, Sim};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::fleet::SECOND;
 use crate::meter::Meter;
 use crate::run_until_errors::WriteRefusal;
-use crate::services::{MINUTE, on_every_profile};
+use crate::services::{MINUTE, on_every_profile, on_profiles};
 
 const MILLISECOND: Duration = Duration::from_millis(1);
 
@@ -116,6 +117,47 @@ fn eight_processes_lose_few_claims_and_pass_no_job_for_long() {
         }
         Ok(())
     });
+}
+
+/// What a job costs on average while workers drain a long backlog.
+#[derive(Clone, Copy, Debug, Default)]
+struct JobCost {
+    names: f64,
+    claims: f64,
+    requests: f64,
+}
+
+fn cost_of_a_job(processes: usize, concurrency: usize) -> JobCost {
+    let cost = Cell::new(JobCost::default());
+    on_profiles(&[Profile::Redis], async |sim, [kv, _]| {
+        let jobs = (1000 * processes).min(6000);
+        // The rest of the backlog keeps the workers from crowding around the last jobs.
+        fill(&kv, jobs + 1500).await?;
+        let workers = Workers::start(sim, processes, concurrency, Duration::ZERO);
+        let started = || workers.starts.lock().unwrap().len();
+        while started() < jobs {
+            sleep(MILLISECOND).await;
+        }
+        let reading = workers.meter.read();
+        let claims = reading.claims();
+        let per_job = |count: usize| count as f64 / started() as f64;
+        cost.set(JobCost {
+            names: per_job(reading.keys),
+            claims: per_job(claims.len()),
+            requests: per_job(reading.calls.len()),
+        });
+        Ok(())
+    });
+    cost.get()
+}
+
+#[test]
+fn competing_workers_list_only_the_names_up_to_their_start() {
+    // Listing all of the first 1,024 jobs after each collision takes 10 names per job with 4 workers, and 43 with 16.
+    let few = cost_of_a_job(4, 8);
+    assert!(few.names < 6.0 && few.claims < 1.1 && few.requests < 0.3, "{few:?}");
+    let many = cost_of_a_job(16, 8);
+    assert!(many.names < 26.0 && many.claims < 1.2 && many.requests < 0.4, "{many:?}");
 }
 
 #[test]

@@ -6,7 +6,9 @@ use std::sync::{Arc, Mutex};
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use kvdb_core::backend::decorator::Decorator;
-use kvdb_core::backend::{Backend, BoxStream, KeyRange, NativeReply, NativeResult, NativeTxn, Page, Scan};
+use kvdb_core::backend::{
+    Backend, BoxStream, KeyRange, NativeOp, NativeReply, NativeResult, NativeTxn, Op, Page, Scan,
+};
 use kvdb_core::prelude::*;
 use kvdb_sim::Sim;
 use kvdb_sim::inject::{Call, Injected, Transport};
@@ -42,6 +44,27 @@ impl Reading {
             format!("{call:?}").split("Put {").skip(1).any(|put| put.split(',').next().unwrap().contains(text))
         };
         self.calls.iter().filter(has_put).count()
+    }
+
+    /// Returns the native transactions that try to claim a job, including the nested ones.
+    pub(crate) fn claims(&self) -> Vec<&NativeTxn> {
+        let mut claims = Vec::new();
+        for call in &self.calls {
+            if let Call::NativeTxn(txn) = call {
+                collect_claims(txn, &mut claims);
+            }
+        }
+        claims
+    }
+}
+
+fn collect_claims<'a>(txn: &'a NativeTxn, claims: &mut Vec<&'a NativeTxn>) {
+    for op in &txn.then {
+        match op {
+            NativeOp::Txn(nested) => collect_claims(nested, claims),
+            NativeOp::Write(Op::Put { key, .. }) if key.as_bytes().starts_with(b"mail/claims/") => claims.push(txn),
+            _ => {}
+        }
     }
 }
 

@@ -35,6 +35,9 @@ const JOBS_PER_MARK: usize = 8;
 /// The most names that a request reads in each of its four long lists. Redis returns 2,000 in one call.
 const MOST_NAMES: usize = 480;
 
+/// A search that must find many waiting jobs expects one running job for this many of them.
+const WAITING_PER_RUNNING: usize = 6;
+
 /// Roughly how many jobs ahead the horizon is placed: enough that other workers rarely pass it between two searches.
 const JOBS_TO_HORIZON: usize = 2048;
 
@@ -112,7 +115,14 @@ impl Horizon {
 impl CountingSearch {
     pub(super) async fn search(&mut self, search: &Search<'_>) -> Result<FoundJobs> {
         let Search { queue, request, wanted, picked, .. } = search;
-        let mut limit = (2 * JOBS_PER_MARK + picked.len() + wanted).min(MOST_NAMES);
+        let fewest = match request.amount {
+            Amount::One => 1,
+            // A dispatcher starts at the last of the first `spread` jobs.
+            Amount::Many(_) => request.spread,
+        };
+        // Running jobs lie among the waiting ones. Without room for them, most searches would need one more request.
+        let names = 2 * JOBS_PER_MARK + picked.len() + wanted + fewest / WAITING_PER_RUNNING;
+        let mut limit = names.div_ceil(names.div_ceil(MOST_NAMES));
         let mut first_foreign = queue.shared.finder.foreign_claim.lock().clone();
         self.drop_marks_after(first_foreign.as_ref());
         let mut page = self.first_page(search, limit).await?;
@@ -120,11 +130,6 @@ impl CountingSearch {
         let has_claims = page.claims.count_before > 0 || !page.claims.names.is_empty();
         let has_other_waiters = page.idle_workers > 1;
         let left_to_others = if request.has_watch_lock { 0 } else { page.idle_workers };
-        let fewest = match request.amount {
-            Amount::One => 1,
-            // A dispatcher starts at a random one of the first `spread` jobs, so it needs all of them.
-            Amount::Many(_) => request.spread,
-        };
         let mut waiting = Vec::new();
         let mut claimed_in_a_row = Some(0);
         loop {

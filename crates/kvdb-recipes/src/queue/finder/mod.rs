@@ -202,16 +202,24 @@ impl LastSearch {
         }
     }
 
+    /// Returns the jobs in the order in which a dispatcher claims them. With a spread, that is from a random start back to
+    /// the head, followed by the few jobs that were listed behind the start.
     async fn take_all(&mut self, queue: &Queue, request: JobRequest) -> Result<VecDeque<Candidate>> {
+        let random = queue.kv.engine().random();
         loop {
-            self.search(queue, request).await?;
+            // The start is chosen first, so that the search does not have to list the jobs behind it.
+            let start = if request.spread > 1 { random.within(0..request.spread) } else { 0 };
+            self.search(queue, JobRequest { spread: start + 1, ..request }).await?;
             let candidates = &mut self.found.candidates;
             if candidates.is_empty() {
                 return Ok(VecDeque::new());
             }
             if request.spread > 1 {
                 candidates.truncate(request.spread);
-                candidates.rotate_left(queue.kv.engine().random().within(0..candidates.len()));
+                let start = if start < candidates.len() { start } else { random.within(0..candidates.len()) };
+                let behind = candidates.split_off(start + 1);
+                candidates.make_contiguous().reverse();
+                candidates.extend(behind);
             }
             // Other workers have finished some of the cached ids.
             if let Algorithm::Caching(cache) = &mut self.algorithm
