@@ -34,6 +34,9 @@ const MOST_IDS: usize = 448;
 const SPREAD_PER_CLAIM: usize = 56;
 const WIDEST_SPREAD: usize = 1024;
 
+/// After this many claims in a row have won, the next ones are [likely to win](Candidate::is_likely_free) too.
+const WINNING_STREAK: usize = 64;
+
 pub(super) struct Candidates {
     /// The jobs that need a second request. They are claimed first and never go stale, even if the store is slower than
     /// [`IDS_MAX_AGE`].
@@ -58,6 +61,8 @@ struct Runs {
     taken: usize,
     /// How many batches in a row have lost a claim.
     misses: usize,
+    /// How many claims in a row have won.
+    wins: usize,
     contention: Option<Contention>,
 }
 
@@ -116,7 +121,12 @@ impl Candidates {
     pub(super) fn take(&mut self, count: usize, finishes: &[Arc<Job>]) -> Vec<Candidate> {
         let next = std::iter::from_fn(|| self.again.pop_front().or_else(|| self.free.pop_front()));
         let mut ids: HashSet<Arc<str>> = finishes.iter().map(|job| job.id.as_str().into()).collect();
-        next.filter(|it| ids.insert(Arc::clone(&it.id))).take(count).collect()
+        let mut taken = Vec::from_iter(next.filter(|it| ids.insert(Arc::clone(&it.id))).take(count));
+        let is_winning = matches!(&self.strategy, Strategy::Runs(runs) if runs.is_winning());
+        for candidate in &mut taken {
+            candidate.is_likely_free = is_winning;
+        }
+        taken
     }
 
     /// Records the outcomes of a batch's claims.
@@ -151,8 +161,14 @@ impl Runs {
         }
     }
 
+    const fn is_winning(&self) -> bool {
+        self.wins >= WINNING_STREAK && self.contention.is_none()
+    }
+
     fn note(&mut self, claims: &[Result<ClaimOutcome>]) {
         self.taken += claims.len();
+        let have_all_won = claims.iter().all(|claim| matches!(claim, Ok(ClaimOutcome::Won(_))));
+        self.wins = if have_all_won { self.wins.saturating_add(claims.len()) } else { 0 };
         let is_taken = claims.iter().any(|claim| matches!(claim, Ok(ClaimOutcome::Taken)));
         let is_gone = claims.iter().any(|claim| matches!(claim, Ok(ClaimOutcome::Gone)));
         if !is_taken && !is_gone {

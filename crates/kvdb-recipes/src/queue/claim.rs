@@ -3,6 +3,9 @@
 //! The first request assumes that the job has never been tried. If it has, the reply contains its attempt count, and a
 //! second request claims the job provided that the count is unchanged. A parked job also needs two requests: one reads
 //! it, and the other claims and moves it.
+//!
+//! The store has to parse the reads that explain a lost claim even if the claim wins. A worker that keeps winning therefore
+//! leaves them out, and repeats a lost claim with them.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -26,7 +29,7 @@ use crate::supervisor::can_pass;
 
 pub(super) enum ClaimOutcome {
     Won(Box<WonClaim>),
-    /// The job is waiting, and the candidate now has what its claim needs.
+    /// The job may be waiting, and the candidate has what the next request needs.
     NeedsSecondRequest(Candidate),
     /// Another worker was faster.
     Taken,
@@ -268,6 +271,7 @@ impl SentClaim {
             ClaimReply::Won { claim, value } => self.confirm(claim, value).await,
             ClaimReply::Claimed => Ok(ClaimOutcome::Taken),
             ClaimReply::Unclaimed { tries } => Ok(self.compare_tries(tries)),
+            ClaimReply::Unexplained => Ok(ClaimOutcome::NeedsSecondRequest(self.candidate.clone())),
         }
     }
 

@@ -124,6 +124,8 @@ fn eight_processes_lose_few_claims_and_pass_no_job_for_long() {
 struct JobCost {
     names: f64,
     claims: f64,
+    /// The conditions and operations of both branches of the claims.
+    claim_parts: f64,
     requests: f64,
 }
 
@@ -140,10 +142,12 @@ fn cost_of_a_job(processes: usize, concurrency: usize) -> JobCost {
         }
         let reading = workers.meter.read();
         let claims = reading.claims();
+        let parts = claims.iter().map(|claim| claim.compares.len() + claim.then.len() + claim.otherwise.len());
         let per_job = |count: usize| count as f64 / started() as f64;
         cost.set(JobCost {
             names: per_job(reading.keys),
             claims: per_job(claims.len()),
+            claim_parts: per_job(parts.sum()),
             requests: per_job(reading.calls.len()),
         });
         Ok(())
@@ -158,6 +162,25 @@ fn competing_workers_list_only_the_names_up_to_their_start() {
     assert!(few.names < 6.0 && few.claims < 1.1 && few.requests < 0.3, "{few:?}");
     let many = cost_of_a_job(16, 8);
     assert!(many.names < 26.0 && many.claims < 1.2 && many.requests < 0.4, "{many:?}");
+}
+
+#[test]
+fn a_lone_worker_with_one_slot_sends_one_request_and_a_short_claim_for_each_job() {
+    let cost = cost_of_a_job(1, 1);
+    assert!(cost.requests < 1.02 && cost.claim_parts < 6.5, "{cost:?}");
+}
+
+#[test]
+fn a_tried_job_keeps_its_position_and_its_attempts_after_many_won_claims() {
+    on_every_profile(async |sim, [kv, _]| {
+        fill(&kv, 100).await?;
+        let tried = kv.keys("mail/jobs").await?.remove(90);
+        kv.put(&format!("mail/tries/{tried}"), "+2").await?;
+        let starts = Workers::start(sim, 1, 1, Duration::ZERO).drain(&kv).await;
+        assert!(starts.len() == 100 && starts.is_sorted_by_key(|start| &start.id));
+        assert_eq!(starts[90].attempt, 3);
+        Ok(())
+    });
 }
 
 #[test]

@@ -13,6 +13,8 @@ pub(in crate::queue) struct Candidate {
     pub(in crate::queue) id: Arc<str>,
     /// `None` until a reply shows that the job has been tried before.
     pub(in crate::queue) tries: Option<Tries>,
+    /// Whether the claim is so likely to win that it does not ask why it has lost. If it does lose, it is sent again.
+    pub(in crate::queue) is_likely_free: bool,
     /// `None` for a job in `jobs/`.
     parked: Option<Box<ParkedJob>>,
 }
@@ -36,7 +38,7 @@ pub(in crate::queue) struct HurriedJob {
 
 impl Candidate {
     pub(in crate::queue) fn new(id: &str) -> Self {
-        Self { id: id.into(), tries: None, parked: None }
+        Self { id: id.into(), tries: None, is_likely_free: false, parked: None }
     }
 
     pub(in crate::queue) fn parked(id: &str, key: &str, position: &str) -> Self {

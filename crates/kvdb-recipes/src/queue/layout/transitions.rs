@@ -71,7 +71,11 @@ impl Layout<'_> {
         if job.tries.as_ref().is_some_and(Tries::may_have_failed) {
             then.push(txn::delete(key(Directory::Reasons)));
         }
-        let otherwise = vec![txn::get(key(Directory::Claims)), txn::get(key(Directory::Tries))];
+        let otherwise = if job.is_likely_free {
+            Vec::new()
+        } else {
+            vec![txn::get(key(Directory::Claims)), txn::get(key(Directory::Tries))]
+        };
         with!(transition(), when = self.is_waiting(job), then, otherwise)
     }
 
@@ -261,6 +265,8 @@ pub(in crate::queue) enum ClaimReply<'a> {
     Unclaimed {
         tries: Option<Tries>,
     },
+    /// The claim has lost, and did not ask why.
+    Unexplained,
 }
 
 impl<'a> ClaimReply<'a> {
@@ -276,6 +282,7 @@ impl<'a> ClaimReply<'a> {
             (false, [_claim, tries]) => {
                 Some(Self::Unclaimed { tries: tries.pair().map(|pair| Tries::read(layout, pair)) })
             }
+            (false, []) if job.is_likely_free => Some(Self::Unexplained),
             (true | false, _) => None,
         }
     }
