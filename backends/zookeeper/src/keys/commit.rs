@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::error::Error as _;
 use std::sync::Arc;
 
-use futures_util::future::{OptionFuture, try_join_all};
+use futures_util::future::try_join_all;
 use kvdb_core::{Batch, Error, ErrorKind, Guard, LeaseId, Op, OpResult, Outcome, Result, Retry, Revision};
 use kvdb_net::{Call, key_of};
 
@@ -225,21 +225,26 @@ impl Ensemble {
             let login = own.first().filter(|_| self.sessions.settings.login().is_some());
             let acls = self.acls.choose(client, &steps, &view, login).await?;
             let bytes = request_bytes(client, &steps, &acls, &own)?;
-            let mut listing = None;
+            let mut children = None;
             let send = async || {
-                let correction = self.acls.correct(client, &steps, &acls);
+                let correction = self.acls.correct(client, &steps, &acls, listed);
                 let outcome = client.multi(writes(&steps, &acls, &own));
-                listing = listed.map(|directory| client.get_children(directory));
+                let listing = listed.map(|directory| (directory, client.get_children_and_stat(directory)));
                 let outcome = outcome.await;
                 if matches!(outcome, Ok(Multi::Applied { .. })) {
                     correction.await;
+                    if let Some((directory, listing)) = listing {
+                        let listing = listing.await.ok();
+                        let stat = listing.as_ref().map(|listing| &listing.stat);
+                        self.acls.correct_listed(client, &steps, &acls, directory, stat).await;
+                        children = listing.map(|listing| listing.children);
+                    }
                 }
                 outcome
             };
             let (step, cause) = match client.spend(bytes * WRITE_WEIGHT, send).await? {
                 Ok(Multi::Applied { zxid, stats }) => {
                     let outcome = self.committed(batch, &view, &steps, &stats, zxid)?;
-                    let children = OptionFuture::from(listing).await.and_then(Result::ok);
                     return Ok(Written { outcome, children });
                 }
                 Ok(Multi::Refused { cause: Cause::SessionExpired, .. }) if client.is_local().await => {

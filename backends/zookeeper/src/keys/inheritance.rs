@@ -7,7 +7,8 @@
 //! | any other, without a login | that of its nearest existing ancestor |
 //!
 //! ACLs are cached. Most commits read the `Stat` of each key's parent anyway, which shows whether the cached ACL is current. A commit
-//! that reads nothing first sends a `getACL` along with its multi, and corrects its znodes if the cached ACL was outdated.
+//! that reads nothing first sends a `getACL` along with its multi, and corrects its znodes if the cached ACL was outdated. A lock's
+//! waiter needs no `getACL`, because it lists its directory along with its multi, and that reply has the directory's `Stat`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,6 +35,15 @@ pub(crate) struct Chosen {
 impl Chosen {
     pub(crate) fn of(&self, step: usize) -> Option<&[Acl]> {
         self.by_step.get(&step).map(|acl| &**acl)
+    }
+
+    /// Returns the znodes whose ACL may be outdated, by their directory.
+    fn assumed<'a>(&'a self, steps: &'a [Step]) -> BTreeMap<&'a str, Vec<Assumed<'a>>> {
+        let mut directories: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for (step, acl) in self.unchecked.iter().filter_map(|index| steps.get(*index).zip(self.of(*index))) {
+            directories.entry(path::parent(&step.path)).or_default().push(Assumed { path: &step.path, acl });
+        }
+        directories
     }
 }
 
@@ -96,29 +106,57 @@ impl Acls {
         Ok(Inherited { acl: known.for_children(client).await?, is_checked: known.path == directory })
     }
 
-    /// Asks for the ACLs that `chosen` has assumed. Call this just before the multi is sent, and await it if that has been applied.
-    /// A znode keeps the assumed ACL if its correction fails, because the write has succeeded.
+    /// Asks for the ACLs that `chosen` has assumed, except for that of the directory `listed`. Call this just before the multi is
+    /// sent, and await it if that has been applied.
     pub(crate) fn correct<'a>(
         &'a self,
         client: &'a Session,
         steps: &'a [Step],
         chosen: &'a Chosen,
+        listed: Option<&str>,
     ) -> impl Future<Output = ()> + use<'a> {
-        let mut directories: BTreeMap<&str, Vec<(&str, &[Acl])>> = BTreeMap::new();
-        for (step, acl) in chosen.unchecked.iter().filter_map(|index| steps.get(*index).zip(chosen.of(*index))) {
-            directories.entry(path::parent(&step.path)).or_default().push((&step.path, acl));
-        }
-        let lookups: Vec<_> =
-            directories.into_iter().map(|(directory, made)| (self.read(client, directory), made)).collect();
+        let unlisted = chosen.assumed(steps).into_iter().filter(|(directory, _)| Some(*directory) != listed);
+        let lookups: Vec<_> = unlisted.map(|(directory, made)| (self.read(client, directory), made)).collect();
         async move {
             for (lookup, made) in lookups {
-                let Ok(Lookup::Known(known)) = lookup.await else { continue };
-                let Ok(present) = known.for_children(client).await else { continue };
-                let outdated = made.into_iter().filter(|(_, assumed)| **assumed != *present);
-                join_all(outdated.map(|(path, _)| client.set_acl(path, &present))).await;
+                replace_outdated(client, lookup.await, made).await;
             }
         }
     }
+
+    /// Corrects the znodes that an applied multi has created in a directory that was listed after it. `stat` is `None` if the listing
+    /// has failed. This sends no request if the `Stat` shows that the cached ACL is current.
+    pub(crate) async fn correct_listed(
+        &self,
+        client: &Session,
+        steps: &[Step],
+        chosen: &Chosen,
+        directory: &str,
+        stat: Option<&Stat>,
+    ) {
+        let Some(made) = chosen.assumed(steps).remove(directory) else { return };
+        let lookup = match stat {
+            Some(stat) => self.current(client, directory, stat).await,
+            // A listing needs the permission `r`, whereas `a` is enough to read the ACL.
+            None => self.read(client, directory).await,
+        };
+        replace_outdated(client, lookup, made).await;
+    }
+}
+
+/// A znode that was created with a cached ACL.
+struct Assumed<'a> {
+    path: &'a str,
+    acl: &'a [Acl],
+}
+
+/// Gives new znodes the ACL that they should have inherited from their directory. A znode keeps the assumed ACL if this fails,
+/// because its write has succeeded.
+async fn replace_outdated(client: &Session, directory: Result<Lookup>, made: Vec<Assumed<'_>>) {
+    let Ok(Lookup::Known(known)) = directory else { return };
+    let Ok(present) = known.for_children(client).await else { return };
+    let outdated = made.into_iter().filter(|znode| *znode.acl != *present);
+    join_all(outdated.map(|znode| client.set_acl(znode.path, &present))).await;
 }
 
 struct Inherited {

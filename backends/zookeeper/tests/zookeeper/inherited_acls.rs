@@ -124,6 +124,28 @@ async fn the_next_key_inherits_an_acl_that_was_changed_while_the_handle_is_open(
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: zookeeper; run: gate"]
+async fn the_next_waiter_inherits_an_acl_that_was_changed_while_the_handle_is_open() {
+    let operator = operator().await;
+    let app = top_level(&operator, &[anyone(Permission::ALL)]).await;
+    let kv = anonymous(&app).await;
+    // A waiter that has to create a generation node or a parent rereads the ACLs anyway, so all of them are created beforehand.
+    kv.put_many((0..1_000).map(|number| (number.to_string(), ""))).await.unwrap();
+    let queue = format!("/{app}/_kvdb/lock/job/_kvdb");
+    let persistent = CreateMode::Persistent.with_acls(Acls::anyone_all());
+    operator.mkdir(&format!("{queue}/void"), &persistent).await.unwrap();
+    kv.lock("job").await.unwrap().release().await.unwrap();
+    for n in [1, 2] {
+        operator.set_acl(&queue, &restricted(n), None).await.unwrap();
+        let held = kv.lock("job").await.unwrap();
+        let children = operator.list_children(&queue).await.unwrap();
+        let waiter = children.iter().find(|name| name.ends_with('=')).unwrap();
+        assert_eq!(acl_of(&operator, &format!("{queue}/{waiter}")).await, restricted(n));
+        held.release().await.unwrap();
+    }
+}
+
 /// A client without the permission `a` reads the digest as `admin:x`, which would be nobody's identity.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs: zookeeper; run: gate"]

@@ -1,11 +1,21 @@
 //! Counts the requests of a lock, and tests its short path beside a client that reuses the ids of its waiters.
 
+use std::collections::BTreeMap;
+
 use kvdb_core::KvdbExt;
 use zookeeper::{Acls, CreateMode};
 
 use super::relay::Relay;
 use super::shared_server::{client_of, stock};
 use super::*;
+
+/// The types of requests, from `ZooDefs.java`.
+const DELETE: i32 = 2;
+const GET_DATA: i32 = 4;
+const GET_CHILDREN: i32 = 8;
+const GET_CHILDREN_2: i32 = 12;
+const MULTI: i32 = 14;
+const MULTI_READ: i32 = 22;
 
 /// A server that keeps empty directories and silent sessions for longer than a test takes, and a relay that counts its requests.
 struct Counted {
@@ -41,11 +51,11 @@ impl Counted {
         kv
     }
 
-    /// Returns how many requests the second run of `work` sends, when its sessions are open.
+    /// Returns the types of the requests that the second run of `work` sends, when its sessions are open.
     ///
     /// The clock stands still meanwhile, because timers add requests on a slow machine: pings, keep-alives, and the watch that a
     /// holder opens after 50 ms.
-    async fn requests_of(&self, work: impl AsyncFn()) -> usize {
+    async fn requests_of(&self, work: impl AsyncFn()) -> Vec<i32> {
         // Tokio doesn't advance a paused clock while a blocking task runs. If `work` waits for a timer, the task's deadline ends that.
         let (_running, finished) = std::sync::mpsc::channel::<()>();
         let brake = tokio::task::spawn_blocking(move || finished.recv_timeout(10 * SOON));
@@ -55,7 +65,7 @@ impl Counted {
         work().await;
         tokio::time::resume();
         assert!(!brake.is_finished(), "the lock has waited for a timer");
-        self.relay.requests() - before
+        self.relay.types_after(before)
     }
 }
 
@@ -65,7 +75,7 @@ async fn take_turn(kv: &Handle) {
 
 #[tokio::test]
 #[ignore = "needs: zookeeper; run: gate"]
-async fn an_uncontended_lock_and_its_release_take_four_requests() {
+async fn an_uncontended_lock_and_its_release_take_three_requests() {
     let counted = Counted::start().await;
     let kv = counted.handle().await;
     let fifty_turns = async || {
@@ -73,12 +83,12 @@ async fn an_uncontended_lock_and_its_release_take_four_requests() {
             take_turn(&kv).await;
         }
     };
-    assert_eq!(counted.requests_of(fifty_turns).await, 50 * 4);
+    assert_eq!(counted.requests_of(fifty_turns).await, [MULTI, GET_CHILDREN_2, DELETE].repeat(50));
 }
 
 #[tokio::test]
 #[ignore = "needs: zookeeper; run: gate"]
-async fn a_turn_among_40_waiters_takes_at_most_twelve_requests() {
+async fn a_turn_among_40_waiters_takes_two_writes_and_at_most_seven_reads() {
     const WAITERS: usize = 40;
     let counted = Counted::start().await;
     let first = counted.uncounted_handle().await;
@@ -95,8 +105,20 @@ async fn a_turn_among_40_waiters_takes_at_most_twelve_requests() {
         tokio::join!(futures_util::future::join_all(handles.iter().map(take_turn)), release);
     };
     let requests = counted.requests_of(round).await;
-    println!("{requests} requests for {WAITERS} turns");
-    assert!(requests <= WAITERS * 12, "{requests} requests for {WAITERS} turns");
+    println!("{} requests for {WAITERS} turns", requests.len());
+    let mut counts = BTreeMap::new();
+    for request in requests {
+        *counts.entry(request).or_insert(0) += 1;
+    }
+    for request in [MULTI, GET_CHILDREN_2, DELETE] {
+        assert_eq!(counts.remove(&request), Some(WAITERS), "requests of type {request}; the others are {counts:?}");
+    }
+    // A waiter reads up to 40 records in parts of 16, watches two predecessors, and rereads the names once.
+    for (request, most) in [(MULTI_READ, 3), (GET_DATA, 2), (GET_CHILDREN, 1)] {
+        let count = counts.remove(&request).unwrap_or(0);
+        assert!(count <= most * WAITERS, "{count} requests of type {request}");
+    }
+    assert!(counts.is_empty(), "a turn needs none of these types: {counts:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

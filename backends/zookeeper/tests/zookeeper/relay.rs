@@ -1,6 +1,5 @@
 //! Provides a proxy that knows where ZooKeeper's requests begin and end.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
 use futures_util::future::BoxFuture;
@@ -27,7 +26,8 @@ pub(super) struct Relay {
 /// What a relay's connections share.
 #[derive(Default)]
 struct Route {
-    requests: AtomicUsize,
+    /// The type of each forwarded request, as numbered in `ZooDefs.java`. A handshake has no type, so its entry is arbitrary.
+    requests: Mutex<Vec<i32>>,
     status: Mutex<Option<String>>,
     interlude: Mutex<Option<Interlude>>,
 }
@@ -53,7 +53,12 @@ impl Relay {
 
     /// Returns how many requests were forwarded, including pings and handshakes.
     pub(super) fn requests(&self) -> usize {
-        self.route.requests.load(Ordering::SeqCst)
+        self.route.requests.lock().unwrap().len()
+    }
+
+    /// Returns the types of the requests that were forwarded after the first `skipped` ones.
+    pub(super) fn types_after(&self, skipped: usize) -> Vec<i32> {
+        self.route.requests.lock().unwrap()[skipped..].to_vec()
     }
 
     /// Replies to `srvr` with this text, in place of the server.
@@ -89,7 +94,8 @@ impl Hook for Routed {
         {
             return Verdict::Close(Vec::new());
         }
-        route.requests.fetch_add(1, Ordering::SeqCst);
+        // The type follows the frame's length and the request's number.
+        route.requests.lock().unwrap().push(i32::from_be_bytes(request[8..12].try_into().unwrap()));
         Verdict::Forward(request)
     }
 }

@@ -23,6 +23,7 @@ pub(super) mod op {
     pub(in crate::connection::wire) const GET_CHILDREN: i32 = 8;
     pub(in crate::connection::wire) const SYNC: i32 = 9;
     pub(in crate::connection::wire) const PING: i32 = 11;
+    pub(in crate::connection::wire) const GET_CHILDREN_2: i32 = 12;
     pub(in crate::connection::wire) const CHECK: i32 = 13;
     pub(in crate::connection::wire) const MULTI: i32 = 14;
     pub(in crate::connection::wire) const CREATE_2: i32 = 15;
@@ -127,6 +128,13 @@ impl Found {
     }
 }
 
+/// The names of a znode's children, and the znode's own `Stat` at the same moment.
+#[derive(Debug)]
+pub(crate) struct Listing {
+    pub(crate) children: Vec<String>,
+    pub(crate) stat: Stat,
+}
+
 impl Session {
     pub(crate) fn exists(&self, path: &str) -> Reply<Option<Stat>> {
         let decode = |frame: &Frame| match frame.body() {
@@ -142,6 +150,14 @@ impl Session {
 
     pub(crate) fn get_children(&self, path: &str) -> Reply<Vec<String>> {
         self.request(op::GET_CHILDREN, |out| unwatched(out, path), names)
+    }
+
+    pub(crate) fn get_children_and_stat(&self, path: &str) -> Reply<Listing> {
+        let decode = |frame: &Frame| {
+            let mut body = frame.body()?;
+            Ok(Listing { children: body.list(Reader::string)?, stat: body.stat()? })
+        };
+        self.request(op::GET_CHILDREN_2, |out| unwatched(out, path), decode)
     }
 
     pub(crate) fn get_acl(&self, path: &str) -> Reply<(Vec<Acl>, Stat)> {
