@@ -22,10 +22,9 @@ use crate::znode::path;
 /// How often a waiter checks its blocker, because the servers withhold events from a user who may no longer read it.
 const CHECK: Duration = Duration::from_secs(5);
 
-/// Returns the keys among the children of a directory.
-fn keys(directory: &str, children: &[String]) -> Vec<Key> {
-    let value_nodes = children.iter().filter(|name| path::is_value_node(name));
-    value_nodes.filter_map(|name| path::key(&path::child(directory, name))).collect()
+/// Returns the keys among the children of the directory whose keys begin with `prefix`.
+fn keys(prefix: &str, children: &[String]) -> Vec<Key> {
+    children.iter().filter_map(|name| path::key_of_child(prefix, name)).collect()
 }
 
 async fn until_deleted(client: &Client, value_node: &str, written: Revision) -> Result<bool, Cause> {
@@ -53,20 +52,20 @@ pub(crate) struct WaiterQueues(pub(crate) Arc<Ensemble>);
 
 #[async_trait]
 impl LockQueues for WaiterQueues {
-    async fn enqueue(&self, batch: &Batch, directory: &str) -> Result<Enqueued> {
+    async fn enqueue(&self, batch: &Batch, prefix: &str) -> Result<Enqueued> {
         let ensemble = &self.0;
         ensemble.admit(batch)?;
-        let directory = ensemble.layout().directory(directory.as_bytes())?;
+        let directory = ensemble.layout().directory(prefix.as_bytes())?;
         let written = ensemble.sessions.settings.authorized(|| ensemble.commit(batch, Some(&directory))).await?;
         let children = written.children.filter(|_| written.outcome != Outcome::Conflict);
-        Ok(Enqueued { outcome: written.outcome, names: children.map(|children| keys(&directory, &children)) })
+        Ok(Enqueued { outcome: written.outcome, names: children.map(|children| keys(prefix, &children)) })
     }
 
-    async fn names(&self, lease: &LeaseId, directory: &str) -> Result<Vec<Key>> {
+    async fn names(&self, lease: &LeaseId, prefix: &str) -> Result<Vec<Key>> {
         let ensemble = self.0.open()?;
-        let directory = ensemble.layout().directory(directory.as_bytes())?;
+        let directory = ensemble.layout().directory(prefix.as_bytes())?;
         let children = read_reply(ensemble.leases.find(lease)?.client().get_children(&directory)).await?;
-        Ok(keys(&directory, &children))
+        Ok(keys(prefix, &children))
     }
 
     async fn entries(&self, lease: &LeaseId, keys: &[Key]) -> Result<Vec<Entry>> {

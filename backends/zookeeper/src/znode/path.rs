@@ -45,6 +45,17 @@ pub(crate) fn key(path: &str) -> Option<Key> {
     (value_node(&bytes) == path).then(|| Key::new(bytes))
 }
 
+/// Like [`key`], for the child `name` of the directory whose keys begin with `prefix`, which must end with a slash.
+///
+/// Each waiter of a lock converts all names in its queue twice, so a name that has nothing to decode skips the conversion of its path.
+pub(crate) fn key_of_child(prefix: &str, name: &str) -> Option<Key> {
+    let encoded = name.strip_suffix('=')?;
+    if encoded.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
+        return Some(Key::from([prefix, encoded].concat()));
+    }
+    key(&child(&directory(prefix.as_bytes()), name))
+}
+
 /// The prefix of the keys in the directory at this path.
 pub(crate) fn prefix(directory: &str) -> Option<Vec<u8>> {
     let mut bytes = Vec::with_capacity(directory.len() + 1);
@@ -177,6 +188,16 @@ fn push_decoded(bytes: &mut Vec<u8>, segment: &str) -> Option<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_child_has_the_same_key_as_its_whole_path() {
+        for prefix in ["a/", "a=b/ü/", "zookeeper/../", "a//"] {
+            for name in ["0f3a=", "=", "void", "a-b=", "a%3Db=", "%61=", "a%2Fb=", "a=="] {
+                let path = child(&directory(prefix.as_bytes()), name);
+                assert_eq!(key_of_child(prefix, name), key(&path), "{path}");
+            }
+        }
+    }
 
     #[test]
     fn a_key_is_a_value_node_and_its_directories() {
