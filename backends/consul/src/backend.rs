@@ -11,7 +11,7 @@ use kvdb_core::{
     AdminReply, AdminRequest, Backend, Batch, Capabilities, Feed, Fetched, Guard, Key, KeyRange, LeaseId, LeaseInfo,
     Limits, Op, Options, Outcome, Page, Read, Result, Scan, WatchSpec,
 };
-use kvdb_net::invalid;
+use kvdb_net::{Gets, invalid};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
@@ -60,7 +60,7 @@ kvdb_core::inventory::submit! { Registration(&FACTORY) }
 async fn connect(endpoints: Vec<String>, options: Options) -> Result<Arc<dyn Backend>> {
     let config = ConsulConfig::read(&options)?;
     let backend = ConsulBackend::start(&endpoints, &config).await?;
-    backend.0.gate.observe(&options);
+    backend.cluster.gate.observe(&options);
     Ok(with_batching(backend, &config))
 }
 
@@ -76,13 +76,8 @@ impl ConsulConfig {
 
 /// Applies the `batch` option.
 fn with_batching(backend: ConsulBackend, config: &ConsulConfig) -> Arc<dyn Backend> {
-    if !config.batch {
-        return Arc::new(backend);
-    }
-    let cluster = Arc::clone(&backend.0);
-    kvdb_net::batched(Arc::new(backend), config.max_txn_ops, move |key, fetched| {
-        cluster.sightings.note(&KeyRange::single(key.clone()), fetched.revision, fetched.entry.as_slice());
-    })
+    let backend = Arc::new(backend);
+    if config.batch { kvdb_net::batched(backend) } else { backend }
 }
 
 async fn version(endpoint: String, options: Options) -> Result<String> {
@@ -97,7 +92,10 @@ async fn version(endpoint: String, options: Options) -> Result<String> {
 /// default, and each lease is a session. Requests go to one agent as long as it replies. The handle caches the last
 /// known state of keys, but only to save requests.
 #[derive(Debug)]
-pub struct ConsulBackend(Arc<Cluster>);
+pub struct ConsulBackend {
+    cluster: Arc<Cluster>,
+    gets: Gets<Cluster>,
+}
 
 impl ConsulBackend {
     /// Opens a handle for these agents (`127.0.0.1:8500` if none are given), waiting up to 2 s for the servers' TTL
@@ -137,17 +135,18 @@ impl ConsulBackend {
             node: Mutex::new(Node::first(config)),
             lock_delay: if config.lock_delay { lock_delay::LONGEST } else { Duration::ZERO },
         };
-        Ok(Self(Arc::new(cluster)))
+        let cluster = Arc::new(cluster);
+        Ok(Self { gets: Gets::start(&cluster, config.max_txn_ops), cluster })
     }
 
     fn open_cluster(&self) -> Result<&Arc<Cluster>> {
-        self.0.gate.check().map(|()| &self.0)
+        self.cluster.gate.check().map(|()| &self.cluster)
     }
 }
 
 impl Drop for ConsulBackend {
     fn drop(&mut self) {
-        self.0.gate.close();
+        self.cluster.gate.close();
     }
 }
 
@@ -158,15 +157,19 @@ impl Backend for ConsulBackend {
     }
 
     fn limits(&self) -> Limits {
-        self.0.bounds.limits(&self.0.client.config)
+        self.cluster.bounds.limits(&self.cluster.client.config)
     }
 
     async fn get(&self, key: &Key, read: &Read) -> Result<Fetched> {
-        self.open_cluster()?.get(key, read).await
+        // An absent key fails the transaction of its whole group.
+        if self.cluster.keys.was_absent(key) {
+            return Box::pin(self.open_cluster()?.get(key, read)).await;
+        }
+        self.gets.get(key, read).await
     }
 
     fn list(&self, range: &KeyRange, scan: &Scan) -> BoxStream<'static, Result<Page>> {
-        let (cluster, range, scan) = (Arc::clone(&self.0), range.clone(), scan.clone());
+        let (cluster, range, scan) = (Arc::clone(&self.cluster), range.clone(), scan.clone());
         kvdb_net::list(async move {
             cluster.gate.check()?;
             cluster.pages(&range, &scan).await
@@ -214,16 +217,16 @@ impl Backend for ConsulBackend {
     }
 
     fn details(&self) -> Vec<(&'static str, String)> {
-        let mut details = vec![(details::ENDPOINTS, self.0.client.endpoints().join(","))];
-        details.extend(self.0.client.keyspace().map(|keyspace| (details::KEYSPACE, keyspace)));
+        let mut details = vec![(details::ENDPOINTS, self.cluster.client.endpoints().join(","))];
+        details.extend(self.cluster.client.keyspace().map(|keyspace| (details::KEYSPACE, keyspace)));
         details.push((details::MAY_HIDE_KEYS, true.to_string()));
         details.push((details::KEY_FLAGS, true.to_string()));
         details
     }
 
     async fn close(&self) -> Result<()> {
-        self.0.gate.close();
-        self.0.client.stop_checks();
+        self.cluster.gate.close();
+        self.cluster.client.stop_checks();
         Ok(())
     }
 }
@@ -244,11 +247,11 @@ impl KeyFlags for ConsulBackend {
 #[async_trait]
 impl LockDelay for ConsulBackend {
     fn longest_delay(&self) -> Duration {
-        self.0.lock_delay
+        self.cluster.lock_delay
     }
 
     async fn grant_with_delay(&self, ttl: Duration) -> Result<(LeaseId, Duration)> {
-        self.open_cluster()?.grant(ttl, ttl.min(self.0.lock_delay)).await
+        self.open_cluster()?.grant(ttl, ttl.min(self.cluster.lock_delay)).await
     }
 
     async fn is_delayed(&self, key: &Key) -> Result<bool> {

@@ -10,7 +10,7 @@ use kvdb_core::{
     AdminReply, AdminRequest, Backend, Batch, Capabilities, ErrorKind, Feed, Fetched, Key, KeyRange, LeaseId,
     LeaseInfo, Limits, NativeReply, NativeTxn, Options, Outcome, Page, Read, Result, Revision, Scan, WatchSpec,
 };
-use kvdb_net::{Call, future_revision};
+use kvdb_net::{Call, Gets, future_revision};
 
 use crate::config::EtcdConfig;
 use crate::connection::client::Client;
@@ -62,7 +62,7 @@ impl EtcdConfig {
 /// Applies the `batch` option.
 fn with_batching(backend: EtcdBackend, config: &EtcdConfig) -> Arc<dyn Backend> {
     let backend = Arc::new(backend);
-    if config.batch { kvdb_net::batched(backend, config.max_txn_ops, |_, _| ()) } else { backend }
+    if config.batch { kvdb_net::batched(backend) } else { backend }
 }
 
 /// A handle to an etcd cluster.
@@ -71,6 +71,7 @@ fn with_batching(backend: EtcdBackend, config: &EtcdConfig) -> Arc<dyn Backend> 
 #[derive(Debug)]
 pub struct EtcdBackend {
     cluster: Arc<Cluster>,
+    gets: Gets<Cluster>,
     leases: Leases,
     limits: Limits,
     watches: Arc<Watches>,
@@ -94,7 +95,8 @@ impl EtcdBackend {
     async fn start(endpoints: &[String], config: &EtcdConfig) -> Result<Self> {
         let cluster = Arc::new(Cluster::new(Client::connect(endpoints, config).await?));
         let watches = Arc::new(Watches::new(Arc::clone(&cluster), config.watch_progress_interval));
-        Ok(Self { cluster, leases: Leases::default(), limits: config.limits(), watches })
+        let gets = Gets::start(&cluster, config.max_txn_ops.min(read::GROUP_KEYS));
+        Ok(Self { cluster, gets, leases: Leases::default(), limits: config.limits(), watches })
     }
 }
 
@@ -118,7 +120,7 @@ impl Backend for EtcdBackend {
     }
 
     async fn get(&self, key: &Key, read: &Read) -> Result<Fetched> {
-        read::get(&*self.cluster.client()?, key, read).await
+        self.gets.get(key, read).await
     }
 
     fn list(&self, range: &KeyRange, scan: &Scan) -> BoxStream<'static, Result<Page>> {

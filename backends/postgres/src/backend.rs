@@ -4,16 +4,13 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_core::stream::BoxStream;
-use kvdb_core::backend::{
-    Extras, Facts, Gate, LostWrites, MVCC_CAPABILITIES, Recovery, check_batch, check_txn, details,
-};
+use kvdb_core::backend::{Extras, Facts, LostWrites, MVCC_CAPABILITIES, Recovery, check_batch, check_txn, details};
 use kvdb_core::registry::{BackendFactory, Registration};
 use kvdb_core::{
     Backend, Batch, Capabilities, Feed, Fetched, Key, KeyRange, LeaseId, LeaseInfo, Limits, NativeReply, NativeTxn,
     Options, Outcome, Page, Read, Result, Revision, Scan, WatchSpec,
 };
-use kvdb_net::future_revision;
-use parking_lot::Mutex;
+use kvdb_net::{Gets, future_revision};
 
 use crate::call::{Call, number, revision};
 use crate::config::{PostgresConfig, limits, read_config};
@@ -21,8 +18,8 @@ use crate::connection::client::Client;
 use crate::connection::recovery;
 use crate::connection::schema::RECOVERY_LEVEL;
 use crate::error::unexpected;
-use crate::keys::commit::Writer;
 use crate::keys::program::{self, Program};
+use crate::keys::writer::{Request, Writer};
 use crate::keys::{list, prepare, read};
 use crate::{lease, upkeep, watch};
 
@@ -70,24 +67,13 @@ async fn version(endpoint: String, options: Options) -> Result<String> {
 #[derive(Debug)]
 pub struct PostgresBackend {
     client: Arc<Client>,
-    /// `None` once the handle is closed.
-    writer: Mutex<Option<Arc<Writer>>>,
+    gets: Gets<Client>,
+    writer: Writer,
 }
 
 impl PostgresBackend {
-    /// # Errors
-    /// Returns `Closed` once the handle is closed.
-    fn writer(&self) -> Result<Arc<Writer>> {
-        self.writer.lock().clone().ok_or_else(Gate::closed_error)
-    }
-
     fn client(&self) -> Result<&Arc<Client>> {
         self.client.gate.check().map(|()| &self.client)
-    }
-
-    fn disconnect(&self) {
-        self.client.close();
-        self.writer.lock().take();
     }
 
     /// Checks the options. The first call connects to the primary among these servers. Without endpoints, it connects to the
@@ -101,14 +87,13 @@ impl PostgresBackend {
 
     fn start(client: Client) -> Self {
         let client = Arc::new(client);
-        let writer = Mutex::new(Some(Arc::new(Writer::start(&client))));
-        Self { client, writer }
+        Self { gets: Gets::start(&client, read::GROUP_KEYS), writer: Writer::start(&client), client }
     }
 }
 
 impl Drop for PostgresBackend {
     fn drop(&mut self) {
-        self.disconnect();
+        self.client.close();
     }
 }
 
@@ -123,8 +108,7 @@ impl Backend for PostgresBackend {
     }
 
     async fn get(&self, key: &Key, read: &Read) -> Result<Fetched> {
-        let fetched = read::get(self.client()?, std::slice::from_ref(key), read).await?;
-        fetched.into_iter().next().ok_or_else(unexpected)
+        self.gets.get(key, read).await
     }
 
     async fn get_together(&self, keys: &[Key]) -> Result<Option<Vec<Fetched>>> {
@@ -136,7 +120,7 @@ impl Backend for PostgresBackend {
     }
 
     async fn commit(&self, batch: &Batch) -> Result<Outcome> {
-        let writer = self.writer()?;
+        self.client.gate.check()?;
         check_batch(batch, &limits())?;
         let txn = NativeTxn::from(batch);
         if self.client.is_missing().await?
@@ -148,16 +132,11 @@ impl Backend for PostgresBackend {
         if batch.is_claim() {
             prepare::ensure_level(&self.client, RECOVERY_LEVEL).await?;
         }
-        let delay = self.client.config.recovery_delay;
-        let write = match program::put_one(batch, delay) {
-            Some(put) => put,
-            None => Program::new(&txn)?.into_write(delay),
-        };
-        Ok(program::reply(&txn, writer.write(write).await?)?.into_outcome())
+        Ok(program::reply(&txn, self.writer.write(Request::Commit(batch.clone())).await?)?.into_outcome())
     }
 
     async fn native_txn(&self, txn: &NativeTxn) -> Result<NativeReply> {
-        let writer = self.writer()?;
+        self.client.gate.check()?;
         let program = Program::new(txn)?;
         check_txn(txn, &limits())?;
         if self.client.is_missing().await?
@@ -174,7 +153,7 @@ impl Backend for PostgresBackend {
             prepare::ensure_level(&self.client, RECOVERY_LEVEL).await?;
         }
         let delay = if txn.skips_recovery_delay { Duration::ZERO } else { self.client.config.recovery_delay };
-        program::reply(txn, writer.write(program.into_write(delay)).await?)
+        program::reply(txn, self.writer.write(Request::Call(program.into_write(delay))).await?)
     }
 
     async fn watch(&self, spec: &WatchSpec) -> Result<Feed> {
@@ -190,7 +169,7 @@ impl Backend for PostgresBackend {
     }
 
     async fn revoke(&self, lease: &LeaseId) -> Result<()> {
-        lease::revoke(self.client()?, &*self.writer()?, lease).await
+        lease::revoke(self.client()?, &self.writer, lease).await
     }
 
     async fn lease_info(&self, lease: &LeaseId) -> Result<LeaseInfo> {
@@ -231,7 +210,7 @@ impl Backend for PostgresBackend {
     }
 
     async fn close(&self) -> Result<()> {
-        self.disconnect();
+        self.client.close();
         Ok(())
     }
 }

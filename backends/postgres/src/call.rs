@@ -56,9 +56,14 @@ impl Call {
         self
     }
 
+    /// Returns whether the function can wait for the disk itself.
+    pub(crate) fn can_flush(&self) -> bool {
+        ["write", "put"].contains(&self.function)
+    }
+
     /// Sets whether a write is sent alone. If it is, the function itself waits for the disk.
     pub(crate) fn alone(mut self, alone: bool) -> Self {
-        if ["write", "put"].contains(&self.function) {
+        if self.can_flush() {
             self.arguments.insert(0, (Arc::new(alone), Type::BOOL));
         }
         self

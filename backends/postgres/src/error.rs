@@ -43,6 +43,10 @@ pub(crate) fn login_error(source: tokio_postgres::Error, has_options: bool) -> E
     }
 }
 
+pub(crate) fn is_missing_function(error: &Error) -> bool {
+    error.message().contains(VANISHED)
+}
+
 /// Why a statement has no result.
 #[derive(Debug, derive_more::From)]
 pub(crate) enum NoResult {

@@ -10,8 +10,9 @@ use crate::config::{TTL_MAX, TTL_MIN};
 use crate::connection::client::Client;
 use crate::connection::signal::Notification;
 use crate::error::{no_lease, unexpected};
-use crate::keys::commit::{Write, Writer};
+use crate::keys::commit::Write;
 use crate::keys::prepare;
+use crate::keys::writer::{Request, Writer};
 
 /// Grants a lease with a TTL of whole milliseconds.
 pub(crate) async fn grant(client: &Arc<Client>, ttl: Duration) -> Result<(LeaseId, Duration)> {
@@ -49,7 +50,7 @@ pub(crate) async fn revoke(client: &Arc<Client>, writer: &Writer, lease: &LeaseI
     }
     prepare::ensure_writable(client).await?;
     let write = Write { call: Call::new("revoke_lease").number(id), bytes: 0, notification: Notification::all() };
-    match writer.write(write).await?.first().and_then(|row| row.number) {
+    match writer.write(Request::Call(write)).await?.first().and_then(|row| row.number) {
         Some(0) => Err(no_lease(lease)),
         _ => Ok(()),
     }

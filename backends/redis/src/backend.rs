@@ -8,17 +8,18 @@ use futures_util::stream::BoxStream;
 use kvdb_core::backend::{Facts, check_batch, check_txn, details};
 use kvdb_core::registry::{BackendFactory, Registration};
 use kvdb_core::{
-    Backend, Batch, Capabilities, Error, Feed, Fetched, Key, KeyRange, LeaseId, LeaseInfo, Limits, NativeOp,
-    NativeReply, NativeResult, NativeTxn, Options, Outcome, Page, Read, Result, Scan, WatchSpec,
+    Backend, Batch, Capabilities, Feed, Fetched, Key, KeyRange, LeaseId, LeaseInfo, Limits, NativeReply, NativeTxn,
+    Options, Outcome, Page, Read, Result, Scan, WatchSpec,
 };
-use kvdb_net::{Effect, invalid, key_of};
+use kvdb_net::{Gets, invalid, key_of};
 use parking_lot::Mutex;
 
 use crate::config::{RedisConfig, Settings, limits, settings};
 use crate::connection::client::Client;
 use crate::connection::socket::Connection;
 use crate::error::unexpected;
-use crate::keys::{list, txn};
+use crate::keys::writes::{self, Write, Writer};
+use crate::keys::{gets, list};
 use crate::watch::tail::Tail;
 use crate::{lease, watch};
 
@@ -70,7 +71,7 @@ impl RedisConfig {
 fn with_batching(backend: RedisBackend) -> Arc<dyn Backend> {
     let is_batched = backend.client.settings.config.batch;
     let backend = Arc::new(backend);
-    if is_batched { kvdb_net::batched(backend, 128, |_, _| {}) } else { backend }
+    if is_batched { kvdb_net::ordered(backend) } else { backend }
 }
 
 async fn version(endpoint: String, options: Options) -> Result<String> {
@@ -85,10 +86,12 @@ async fn version(endpoint: String, options: Options) -> Result<String> {
     Ok(connection.field("version").to_owned())
 }
 
-/// A handle to a store in Redis or Valkey. Every operation runs the store's script once, in one round trip.
+/// A handle to a store in Redis or Valkey. An operation takes one round trip, and concurrent ones share a run of the store's script.
 #[derive(Debug)]
 pub struct RedisBackend {
     client: Arc<Client>,
+    gets: Gets<Client>,
+    writer: Writer,
     tail: Mutex<Weak<Tail>>,
 }
 
@@ -106,14 +109,13 @@ impl RedisBackend {
     }
 
     fn new(settings: Settings) -> Self {
-        Self { client: Arc::new(Client::new(settings)), tail: Mutex::default() }
-    }
-
-    async fn run(&self, txn: &NativeTxn) -> Result<NativeReply> {
-        let request = txn::request(txn)?;
-        let mut reply = self.client.run(&request).await?;
-        let read = txn::reply(txn, &mut reply.values, reply.revision);
-        read.map_err(|error| error.with_retry(Effect::Unreadable.retry(request.call)))
+        let client = Arc::new(Client::new(settings));
+        Self {
+            gets: Gets::start(&client, gets::GROUP_KEYS),
+            writer: Writer::start(&client),
+            client,
+            tail: Mutex::default(),
+        }
     }
 }
 
@@ -138,15 +140,7 @@ impl Backend for RedisBackend {
     }
 
     async fn get(&self, key: &Key, read: &Read) -> Result<Fetched> {
-        if read.at.is_some() {
-            return Err(Error::unsupported(Capabilities::REVISION_READS));
-        }
-        let mut reply =
-            self.run(&NativeTxn { then: vec![NativeOp::Get { key: key.clone() }], ..NativeTxn::default() }).await?;
-        match reply.results.pop() {
-            Some(NativeResult::Get(entry)) => Ok(Fetched { entry, revision: reply.revision }),
-            _ => Err(unexpected()),
-        }
+        self.gets.get(key, read).await
     }
 
     fn list(&self, range: &KeyRange, scan: &Scan) -> BoxStream<'static, Result<Page>> {
@@ -157,12 +151,16 @@ impl Backend for RedisBackend {
         self.client.gate.check()?;
         check_batch(batch, &limits())?;
         batch.ops.iter().try_for_each(|op| key_of(op).map(drop))?;
-        Ok(self.run(&batch.into()).await?.into_outcome())
+        Ok(self.writer.write(Write::Commit(batch.clone())).await?.into_outcome())
     }
 
     async fn native_txn(&self, txn: &NativeTxn) -> Result<NativeReply> {
         check_txn(txn, &limits())?;
-        self.run(txn).await
+        if txn.has_write() {
+            self.writer.write(Write::Txn(txn.clone())).await
+        } else {
+            Box::pin(writes::run(&self.client, txn)).await
+        }
     }
 
     async fn watch(&self, spec: &WatchSpec) -> Result<Feed> {

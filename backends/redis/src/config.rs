@@ -83,7 +83,7 @@ pub struct RedisConfig {
     /// The history's size limit, at least 1 MiB. The store records it. Default: an eighth of `maxmemory`, clamped to between
     /// 4 and 16 MiB.
     pub history_bytes: Option<u64>,
-    /// Whether to batch concurrent calls. Default `false`.
+    /// Whether the calls on each key run in the order in which they began. Default `false`.
     pub batch: bool,
     /// The `timeout` that you pass to [`Handle::open`](kvdb_core::Handle::open). Here it decides whether a slow DNS
     /// lookup is reported as `Timeout` or as `Unavailable`. Default 10 s.

@@ -12,6 +12,7 @@ const SOURCE: &str = concat!(
     include_str!("lua/header.lua"),
     include_str!("lua/log.lua"),
     include_str!("lua/writes.lua"),
+    include_str!("lua/puts.lua"),
     include_str!("lua/open.lua"),
     include_str!("lua/leases.lua"),
     include_str!("lua/expiry.lua"),
@@ -37,12 +38,19 @@ pub(crate) struct ScriptRequest {
     pub(crate) needs_room: bool,
     /// Whether it grants or renews a lease. A majority must then confirm that the server is still the primary.
     pub(crate) renews: bool,
+    /// Whether it carries the writes of several callers. It is then sent once and without waiting, because some of them may give up.
+    pub(crate) is_shared: bool,
 }
 
 impl ScriptRequest {
     /// Returns a request that is safe to repeat, and adds no data.
     pub(crate) const fn new(command: &'static str, arguments: Vec<Bytes>) -> Self {
-        Self { command, arguments, call: Call::Read, grows: false, needs_room: false, renews: false }
+        Self { command, arguments, call: Call::Read, grows: false, needs_room: false, renews: false, is_shared: false }
+    }
+
+    /// Returns a write that adds data.
+    pub(crate) const fn growing(command: &'static str, arguments: Vec<Bytes>) -> Self {
+        Self { command, arguments, call: Call::Write, grows: true, needs_room: true, renews: false, is_shared: false }
     }
 
     pub(crate) fn size(&self) -> usize {
@@ -85,6 +93,10 @@ impl Values {
             Value::Nil => Ok(Self(Vec::new().into_iter())),
             _ => Err(unexpected()),
         }
+    }
+
+    pub(crate) fn rest(self) -> impl Iterator<Item = Value> {
+        self.0
     }
 
     pub(crate) fn is_empty(&self) -> bool {

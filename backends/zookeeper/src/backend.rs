@@ -11,11 +11,13 @@ use kvdb_core::{
     AdminReply, AdminRequest, Backend, Batch, Capabilities, Error, ErrorKind, Feed, Fetched, Key, KeyRange, LeaseId,
     Limits, Options, Outcome, Page, Read, Result, Retry, Scan, WatchSpec,
 };
+use kvdb_net::Gets;
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
 use crate::config::{REQUEST_BYTES, ZooKeeperConfig};
 use crate::connection::{Settings, status};
+use crate::keys::multi_read::reads_per_reply;
 use crate::lock_queues::WaiterQueues;
 use crate::state::Ensemble;
 use crate::znode::layout::Layout;
@@ -85,6 +87,7 @@ async fn version(endpoint: String, options: Options) -> Result<String> {
 #[derive(Debug)]
 pub struct ZooKeeperBackend {
     ensemble: Arc<Ensemble>,
+    gets: Gets<Ensemble>,
     queues: WaiterQueues,
     reaper: AbortHandle,
 }
@@ -126,7 +129,8 @@ impl ZooKeeperBackend {
         // Ensures that the handle's first revisions are not lower than those of earlier writes.
         ensemble.sessions.note(status.zxid.cast_signed());
         let reaper = tokio::spawn(lease::reap(Arc::downgrade(&ensemble))).abort_handle();
-        Ok(Self { queues: WaiterQueues(Arc::clone(&ensemble)), ensemble, reaper })
+        let gets = Gets::start(&ensemble, reads_per_reply(settings.request_bytes));
+        Ok(Self { gets, queues: WaiterQueues(Arc::clone(&ensemble)), ensemble, reaper })
     }
 
     fn shut(&self) {
@@ -163,8 +167,7 @@ impl Backend for ZooKeeperBackend {
     }
 
     async fn get(&self, key: &Key, read: &Read) -> Result<Fetched> {
-        let ensemble = self.ensemble.open()?;
-        ensemble.sessions.settings.authorized(|| ensemble.get(key, read)).await
+        self.gets.get(key, read).await
     }
 
     async fn get_together(&self, keys: &[Key]) -> Result<Option<Vec<Fetched>>> {

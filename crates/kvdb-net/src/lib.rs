@@ -5,9 +5,8 @@
 //!
 //! A backend reads its options with [`user`], [`TlsOptions`], [`uses_tls`] and [`parse_endpoints`]. It picks a server
 //! from a [`Pool`], connects with a [`Connector`] or the store's own client, and describes each error as a [`Failure`].
-//! [`Attempts`] lets several calls share one connection attempt, and [`Grouped`] sends queued writes together.
-//! [`OneStore`] refuses endpoints that belong to different stores.
-//! [`batched`] makes concurrent puts and gets of a backend share transactions.
+//! [`Attempts`] lets several calls share one connection attempt, and [`OneStore`] refuses endpoints that belong to different stores.
+//! A [`Lane`] sends concurrent calls in one request. [`Gets`] uses one for gets, and [`batched`] for the `batch` option.
 
 mod addresses;
 mod attempt;
@@ -18,14 +17,16 @@ mod endpoint;
 pub mod environment;
 mod error;
 mod feed;
-mod group;
+mod gets;
 mod health;
+mod lane;
 mod lookups;
 mod one_store;
 mod options;
 mod pages;
 mod pem;
 mod pool;
+mod put_set;
 mod range;
 mod renewed;
 mod resolver;
@@ -38,19 +39,21 @@ mod x509;
 pub use addresses::set_addresses;
 pub use addresses::{avoid, resolve};
 pub use attempt::{Attempts, SharedError};
-pub use batch::batched;
+pub use batch::{batched, ordered};
 pub use connect::{ConnectError, Connection, Connector, Io, within, within_option};
 pub use credential::Credential;
 pub use endpoint::{Endpoint, parse_endpoints, uses_tls};
 pub use error::{Call, Effect, Failure, root_cause};
 pub use feed::{Batches, Source, backoff, feed};
-pub use group::{Grouped, Grouping};
+pub use gets::{Gets, Reader};
 pub use health::{Health, ServerHealth};
 pub use kvdb_core::backend::{compacted, future_revision};
+pub use lane::{Courier, Grouping, Lane, Results};
 pub use lookups::Lookups;
 pub use one_store::{Disagreement, Identity, OneStore, Question};
 pub use options::{DEFAULT_TIMEOUT, check_recovery_delay, invalid, password, timeout, user};
 pub use pages::{list, pages};
 pub use pool::{Candidate, Pool, Server};
+pub use put_set::{PlainPut, PutSet};
 pub use range::{ByAge, common_prefix, half_open, key_of, successor};
 pub use tls::{TlsOptions, provider, tls_problem, without_tls};

@@ -13,8 +13,8 @@
 //! | Is this attempt only waiting for names that may never be answered? | `until_stuck` for all remaining hosts, `until_silent` for one | It ends the attempt, so that it can report another host's error or dial that host again. |
 //! | Has any lookup been slow during this attempt? | `were_slow_since` | PostgreSQL redials the hosts that have failed, because one may have been promoted in the meantime. |
 //!
-//! The first question needs the call's deadline, which is task-local. Work in another task gets it through [`Lookups::deadline`]
-//! and [`Lookups::with_deadline`].
+//! The first question needs the call's deadline, which is task-local. Work in another task gets it through
+//! [`Gate::with_queue_deadline`].
 
 use std::collections::BTreeMap;
 use std::io;
@@ -42,10 +42,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const LOOKUP_TIMEOUT: Duration = Duration::from_mins(1);
 /// How far apart a slow DNS may answer the lookups of one attempt.
 const ANSWER_SPREAD: Duration = Duration::from_secs(1);
-
-tokio::task_local! {
-    static DEADLINE: Option<Instant>;
-}
 
 /// The lookups of one handle, or of one of its servers.
 #[derive(Debug)]
@@ -180,14 +176,14 @@ impl Lookups {
     /// A name doesn't count while its lookup is no slower than a recent answer. The call is then retrying because of another
     /// error, such as a refused connection, which is the one to report.
     pub fn late(&self, hosts: usize) -> Option<ConnectError> {
-        Self::deadline().filter(|deadline| *deadline <= Instant::now())?;
+        Gate::queue_deadline().filter(|deadline| *deadline <= Instant::now())?;
         self.find(hosts, |record, since| since.elapsed() >= record.patience)
     }
 
     /// Waits until [`Lookups::late`] returns an error. If a call waited for its whole timeout instead, its error would blame
     /// the store, and an unsent write would be ambiguous.
     pub async fn until_late(&self, hosts: usize) -> ConnectError {
-        let Some(deadline) = Self::deadline() else { return std::future::pending().await };
+        let Some(deadline) = Gate::queue_deadline() else { return std::future::pending().await };
         if Instant::now() < deadline {
             sleep_until(deadline).await;
         }
@@ -215,18 +211,7 @@ impl Lookups {
     /// Also fails if that option is invalid.
     pub async fn within_timeout<T>(&self, options: &Options, call: impl Future<Output = Result<T>>) -> Result<T> {
         let deadline = Instant::now().checked_add(crate::timeout(options, DEFAULT_TIMEOUT)?);
-        Self::with_deadline(deadline, self.unless_late(call)).await
-    }
-
-    /// Returns the time until which the current call may wait for the DNS.
-    #[must_use]
-    pub fn deadline() -> Option<Instant> {
-        DEADLINE.try_with(|deadline| *deadline).unwrap_or_else(|_| Gate::queue_deadline())
-    }
-
-    /// Sets [`Lookups::deadline`] for work that runs outside its caller's task.
-    pub fn with_deadline<F: Future>(deadline: Option<Instant>, work: F) -> impl Future<Output = F::Output> {
-        DEADLINE.scope(deadline, work)
+        Gate::with_queue_deadline(deadline, self.unless_late(call)).await
     }
 }
 
@@ -261,7 +246,7 @@ mod tests {
             drop(silence);
         });
         let resolving = lookups.unless_late(lookups.resolve(&endpoint));
-        Lookups::with_deadline(Some(Instant::now() + left), resolving).await.map_err(Error::from)
+        Gate::with_queue_deadline(Some(Instant::now() + left), resolving).await.map_err(Error::from)
     }
 
     #[tokio::test(start_paused = true)]

@@ -55,15 +55,10 @@ impl Backend for Mock {
     }
 
     async fn get(&self, key: &Key, _: &Read) -> Result<Fetched> {
-        Ok(self.get_together(std::slice::from_ref(key)).await?.unwrap().remove(0))
-    }
-
-    async fn get_together(&self, keys: &[Key]) -> Result<Option<Vec<Fetched>>> {
-        let revision = self.note("get", keys.iter());
-        let entry = |key| self.entries.lock().unwrap().get(key).cloned();
-        let found = keys.iter().map(|key| Fetched { entry: entry(key), revision }).collect();
+        let revision = self.note("get", [key].into_iter());
+        let entry = self.entries.lock().unwrap().get(key).cloned();
         sleep(ROUND_TRIP).await;
-        Ok(Some(found))
+        Ok(Fetched { entry, revision })
     }
 
     async fn commit(&self, batch: &Batch) -> Result<Outcome> {
@@ -118,7 +113,7 @@ impl Backend for Mock {
 
 fn open() -> (Arc<Mock>, Handle) {
     let mock = Arc::new(Mock::default());
-    let store = kvdb_net::batched(mock.clone(), 64, |_, _| ());
+    let store = kvdb_net::batched(mock.clone());
     (mock, Handle::open("mock", store, "", &Options::new()).unwrap())
 }
 
@@ -154,20 +149,6 @@ async fn calls_on_one_key_keep_their_order() {
         tokio::join!(biased; put_all(&kv, &["lone", "slow"]), put("1"), value(), put("2"), delete, value(), put("3"));
     assert_eq!((first, deleted, second), (Some("1".into()), "2".into(), None));
     assert_eq!(value().await.unwrap(), "3");
-}
-
-#[tokio::test(start_paused = true)]
-async fn gets_of_one_key_share_a_read_but_not_one_that_was_sent() {
-    let (mock, kv) = open();
-    let mut early = kv.get("k").into_future().boxed();
-    assert!(poll!(&mut early).is_pending());
-    let put = Op::Put { key: "k".into(), value: "new".into(), lease: None, previous: false };
-    // Another client writes while the reply to the early get is not taken yet.
-    mock.commit(&Batch { guards: Vec::new(), ops: vec![put] }).await.unwrap();
-    let found = join_all(["k", "absent", "k"].map(|key| kv.get(key).into_future())).await;
-    let found: Vec<_> = found.into_iter().map(|pair| pair.unwrap().map(|pair| pair.value)).collect();
-    assert_eq!(found, [Some("new".into()), None, Some("new".into())]);
-    assert_eq!(mock.log(), ["get k", "write k", "get k absent"]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -251,4 +232,19 @@ async fn silent_groups_do_not_hold_back_later_ones_until_their_timeout() {
     }
     kv.put("k", "v").await.unwrap();
     assert!(began.elapsed() < Duration::from_secs(2), "by the paused clock");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_put_that_times_out_behind_unanswered_groups_is_never_sent() {
+    let (mock, kv) = open();
+    let mut silent = Vec::new();
+    for key in ["silent", "a/silent", "b/silent"] {
+        let mut put = kv.put(key, "v").into_future().boxed();
+        assert!(poll!(&mut put).is_pending());
+        sleep(ROUND_TRIP).await;
+        silent.push(put);
+    }
+    assert_eq!(kv.put("k", "v").timeout(5 * ROUND_TRIP).await.unwrap_err().retry(), Retry::Safe);
+    sleep(50 * ROUND_TRIP).await;
+    assert_eq!(mock.log(), ["write silent", "write a/silent", "write b/silent"]);
 }

@@ -61,6 +61,14 @@ impl Gate {
         .with_retry(Retry::Safe)
     }
 
+    /// Sets the [queue deadline](Self::queue_deadline) for work that runs outside its caller's task.
+    pub fn with_queue_deadline<F: Future>(deadline: Option<Instant>, work: F) -> impl Future<Output = F::Output> {
+        match deadline {
+            Some(deadline) => Either::Left(CALL.scope(Call::new(Duration::ZERO, Some(deadline)), work)),
+            None => Either::Right(work),
+        }
+    }
+
     /// Gives a future that will run in another task the deadline of the current call.
     pub(crate) fn in_this_call<F: Future>(future: F) -> impl Future<Output = F::Output> {
         match CALL.try_with(|call| Call::new(call.limit, Some(call.deadline()))) {

@@ -63,7 +63,7 @@ pub struct ConsulConfig {
     pub session_node: Option<String>,
     /// Whether a lock's next holder must wait out the lock delay if the previous holder's session ended early. Default `true`.
     pub lock_delay: bool,
-    /// Whether concurrent puts and gets share transactions. Default `false`.
+    /// Whether concurrent puts share transactions. Default `false`.
     pub batch: bool,
     /// The path below which a gateway serves Consul, such as `/consul`.
     pub path_prefix: String,

@@ -23,8 +23,9 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use kvdb_core::backend::Gate;
 use kvdb_core::{Error, ErrorKind, Result, Secret};
-use kvdb_net::{Call, Credential, Lookups, OneStore, Pool, invalid};
+use kvdb_net::{Call, Credential, OneStore, Pool, invalid};
 use parking_lot::RwLock;
 use reqwest::header::{AUTHORIZATION, HeaderMap};
 use tokio::sync::Notify;
@@ -326,7 +327,7 @@ impl Client {
         if hold.is_some() {
             return Some(exchange.await);
         }
-        let sent = agent.in_turn(next, keep_alive, Lookups::with_deadline(Lookups::deadline(), exchange)).await;
+        let sent = agent.in_turn(next, keep_alive, Gate::with_queue_deadline(Gate::queue_deadline(), exchange)).await;
         sent.unwrap_or_else(|source| Some(Err(interrupted(call, source))))
     }
 }

@@ -2,6 +2,7 @@
 
 mod check;
 pub(crate) mod commit;
+mod gets;
 pub(crate) mod omitted;
 pub(crate) mod read;
 pub(crate) mod transaction;

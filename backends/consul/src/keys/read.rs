@@ -330,15 +330,20 @@ impl Cluster {
         Ok(None)
     }
 
-    fn fetched(&self, keys: &[Key], present: &[bool], items: Vec<Item>, before: u64) -> Result<Option<Vec<Fetched>>> {
-        // Transactions return no index. The read reflects every write up to `before`, and up to the highest modify
-        // index in its results.
+    /// Returns the index of a transaction that has read `items`, since Consul reports none. The read reflects every write up to
+    /// `before`, and up to the highest modify index in its results.
+    pub(super) fn index_of(&self, items: &[Item], before: u64) -> u64 {
         let index = items.iter().map(|item| item.modify_index).fold(before, u64::max);
+        self.last_index.saw(index);
+        self.returned.note(index);
+        index
+    }
+
+    fn fetched(&self, keys: &[Key], present: &[bool], items: Vec<Item>, before: u64) -> Result<Option<Vec<Fetched>>> {
+        let index = self.index_of(&items, before);
         if index == 0 {
             return Ok(None);
         }
-        self.last_index.saw(index);
-        self.returned.note(index);
         let mut items = items.into_iter();
         let fetched = keys.iter().zip(present).map(|(key, present)| {
             // Results come in the order of the reads. A key that the token may not read has none.

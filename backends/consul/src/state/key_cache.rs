@@ -21,16 +21,23 @@ pub(crate) struct CachedKey {
 #[derive(Debug, Default)]
 pub(crate) struct KeyCache(Mutex<Generations>);
 
+/// A key that was absent when it was last read has `None`.
 #[derive(Debug, Default)]
 struct Generations {
-    young: HashMap<Key, CachedKey>,
-    old: HashMap<Key, CachedKey>,
+    young: HashMap<Key, Option<CachedKey>>,
+    old: HashMap<Key, Option<CachedKey>>,
 }
 
 impl KeyCache {
     pub(crate) fn get(&self, key: &Key) -> Option<CachedKey> {
         let generations = self.0.lock();
-        generations.young.get(key).or_else(|| generations.old.get(key)).cloned()
+        generations.young.get(key).or_else(|| generations.old.get(key))?.clone()
+    }
+
+    /// Returns whether the key was absent when it was last read.
+    pub(crate) fn was_absent(&self, key: &Key) -> bool {
+        let generations = self.0.lock();
+        generations.young.get(key).or_else(|| generations.old.get(key)).is_some_and(Option::is_none)
     }
 
     pub(crate) fn note(&self, entry: &Entry) {
@@ -38,20 +45,23 @@ impl KeyCache {
             Some(LeaseId::Text(session)) => Some(Arc::clone(session)),
             _ => None,
         };
+        self.insert(&entry.key, Some(CachedKey { modified: entry.modified, holder }));
+    }
+
+    fn insert(&self, key: &Key, state: Option<CachedKey>) {
         let mut generations = self.0.lock();
         if generations.young.len() >= KEYS {
             generations.old = std::mem::take(&mut generations.young);
         }
         // The caller's buffer may be a part of a much larger one, so the key is copied.
-        let key = Key::copy_from(entry.key.as_bytes());
-        generations.young.insert(key, CachedKey { modified: entry.modified, holder });
+        generations.young.insert(Key::copy_from(key.as_bytes()), state);
     }
 
     /// Records the result of reading `key`.
     pub(crate) fn note_read(&self, key: &Key, entry: Option<&Entry>) {
         match entry {
             Some(entry) => self.note(entry),
-            None => self.forget(key),
+            None => self.insert(key, None),
         }
     }
 

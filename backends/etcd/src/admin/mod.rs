@@ -94,7 +94,7 @@ pub(crate) async fn version(endpoint: String, options: Options) -> Result<String
 
 /// Makes `call` report an unanswered name shortly before `limit`, at which its caller gives up.
 fn with_lookups_within<F: Future>(limit: Duration, call: F) -> impl Future<Output = F::Output> {
-    kvdb_net::Lookups::with_deadline(tokio::time::Instant::now().checked_add(limit - limit / 10), call)
+    kvdb_core::backend::Gate::with_queue_deadline(tokio::time::Instant::now().checked_add(limit - limit / 10), call)
 }
 
 fn error(call: Call, source: etcd_client::Error) -> Error {

@@ -58,7 +58,7 @@ pub struct EtcdConfig {
     pub max_request_bytes: usize,
     /// The servers' `--max-txn-ops`. Each operation reserves 64 bytes of a request. Default 128.
     pub max_txn_ops: usize,
-    /// Whether concurrent puts and gets are batched into transactions. Default `false`.
+    /// Whether concurrent puts share transactions. Default `false`.
     pub batch: bool,
     /// The `timeout` that you pass to [`Handle::open`](kvdb_core::Handle::open). Here it limits logins. Default 10 s.
     #[serde(skip)]

@@ -1,18 +1,23 @@
-//! Reads single keys, and builds the errors for compacted and future revisions.
+//! Reads keys, and builds the errors for compacted and future revisions.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use etcd_client::proto::PbRangeResponse;
-use etcd_client::{GetOptions, GetResponse, WatchOptions};
+use etcd_client::proto::{PbRangeResponse, PbTxnOpResponse};
+use etcd_client::{GetOptions, GetResponse, Txn, TxnOp, WatchOptions};
 use kvdb_core::{Consistency, Error, ErrorKind, Fetched, Key, Read, Result, Revision};
-use kvdb_net::{Call, compacted, future_revision};
+use kvdb_net::{Call, Reader, compacted, future_revision};
 
 use crate::connection::client::Client;
+use crate::connection::cluster::Cluster;
 use crate::convert::{entry, number, revision, shown};
 use crate::error::error;
 
 /// How long to wait for a member to reject a watch on compacted history. etcd checks every 100 ms.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The maximum number of gets that share a transaction.
+pub(crate) const GROUP_KEYS: usize = 64;
 
 /// The revision and the consistency of a read.
 #[derive(Clone, Copy, Debug)]
@@ -42,6 +47,30 @@ impl ReadMode {
     /// Makes the next attempt linearizable. Returns whether to retry, which helps if a stale read hit a lagging member.
     pub(crate) fn freshen(&mut self, failed: &Error) -> bool {
         std::mem::take(&mut self.stale) && matches!(failed.kind(), ErrorKind::FutureRevision { .. })
+    }
+}
+
+impl Reader for Cluster {
+    async fn get_one(self: &Arc<Self>, key: &Key, read: &Read) -> Result<Fetched> {
+        get(&*self.client()?, key, read).await
+    }
+
+    /// A transaction without writes is a linearizable read, and does not go through the log.
+    async fn get_each(self: &Arc<Self>, keys: &[Key]) -> Result<Vec<Option<Fetched>>> {
+        let client = self.client()?;
+        let send = || async {
+            let gets: Vec<TxnOp> = keys.iter().map(|key| TxnOp::get(key.as_bytes(), None)).collect();
+            client.kv_unbounded().txn(Txn::new().and_then(gets)).await
+        };
+        let response = client.router.failover.read(send).await.map_err(|source| error(Call::Read, source))?.0;
+        let revision = shown(response.header.as_ref())?;
+        let fetched = response.responses.into_iter().map(|op| match op.response {
+            Some(PbTxnOpResponse::ResponseRange(range)) => {
+                Some(Fetched { entry: range.kvs.into_iter().next().map(entry), revision })
+            }
+            _ => None,
+        });
+        Ok(fetched.collect())
     }
 }
 

@@ -21,7 +21,7 @@ async fn concurrent_calls_share_requests() {
 
     let (puts, gets) = batching::requests_of_puts_and_gets(&kv, || requests_except_reads(&etcd)).await;
     assert_eq!(puts, 3, "one alone, then 128 and 127");
-    assert_eq!(gets, 2, "the get that goes alone is a plain read");
+    assert_eq!(gets, 4, "groups of 64, and the get that goes alone is a plain read");
 }
 
 #[tokio::test]

@@ -24,7 +24,7 @@ async fn password_file_and_batch_take_effect() {
     config.batch = true;
     let kv = open_handle("etcdv3", config.open(&etcd.endpoints()).await.unwrap(), "app", &Options::new()).unwrap();
     let requests = || crate::batching::requests_except_reads(&etcd);
-    assert_eq!(batching::requests_of_puts_and_gets(&kv, requests).await, (3, 2));
+    assert_eq!(batching::requests_of_puts_and_gets(&kv, requests).await, (3, 4));
 
     let error = EtcdBackend::connect(&etcd.endpoints(), &config).await.unwrap_err();
     assert!(error == ErrorKind::InvalidConfig && error.message().contains("`EtcdConfig::open`"), "{error}");

@@ -58,23 +58,16 @@ CREATE OR REPLACE FUNCTION get(wanted bytea[], upto bigint) RETURNS SETOF answer
 LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT AS $$
 DECLARE
     now answer := horizon(upto);
-    n int := 0;
-    name bytea;
-    l log;
 BEGIN
     RETURN NEXT now;
     IF upto > now.number OR upto < now.modified THEN
         RETURN;
     END IF;
     upto := least(upto, now.number);
-    FOREACH name IN ARRAY wanted LOOP
-        n := n + 1;
-        SELECT * INTO l FROM log WHERE key >= name AND (key, revision) <= (name, upto)
-            ORDER BY key DESC, revision DESC LIMIT 1;
-        IF l.key = name AND l.state = 0 THEN
-            RETURN NEXT (n, 0, NULL, NULL, l.value, l.revision, l.created, l.version, l.lease, l.ttl)::answer;
-        END IF;
-    END LOOP;
+    RETURN QUERY SELECT n::int, 0, NULL::bigint, NULL::bytea, value, revision, created, version, lease, ttl
+        FROM unnest(wanted) WITH ORDINALITY AS gets (name, n) CROSS JOIN LATERAL (
+            SELECT * FROM log WHERE key >= name AND (key, revision) <= (name, upto) ORDER BY key DESC, revision DESC LIMIT 1
+        ) AS found WHERE state = 0;
 END $$;
 
 -- Lists the keys from `first` to before `until` at revision `upto`, or now if it is NULL: at most `most` keys, and about

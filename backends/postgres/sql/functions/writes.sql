@@ -370,3 +370,34 @@ BEGIN
     END IF;
     RETURN NEXT (0, 1, next, NULL, NULL, NULL, is_unwatched(), publish_now(next), NULL, (SELECT * FROM kvdb_life()))::answer;
 END $$;
+
+-- Writes distinct keys without a lease, each with its own condition and revision. `wanted` is as in `put`. Row n has the result of the
+-- n-th put, unless its condition has failed. The last row is that of `write`, and its part is 0 if one of the keys in `absent` exists.
+-- Nothing is written then.
+CREATE OR REPLACE FUNCTION kvdb_put_set(names bytea[], contents bytea[], wanted bigint[], absent bytea[]) RETURNS SETOF answer
+LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT AS $$
+DECLARE
+    last bigint := begin_write();
+BEGIN
+    IF cardinality(absent) > 0 AND EXISTS (SELECT FROM head WHERE key = ANY (absent)) THEN
+        RETURN NEXT (0, 0, last, NULL, NULL, NULL, is_unwatched(), NULL, NULL, NULL)::answer;
+        RETURN;
+    END IF;
+    RETURN QUERY WITH written AS MATERIALIZED (
+        SELECT n::int, name, content, last + row_number() OVER () AS next, was.created AS since, was.version AS times, was.lease AS held_by
+        FROM unnest(names, contents, wanted) WITH ORDINALITY AS puts (name, content, want, n) LEFT JOIN LATERAL (
+            SELECT revision, state, created, version, lease FROM log WHERE key >= name AND (key, revision) <= (name, last)
+            ORDER BY key DESC, revision DESC LIMIT 1
+        ) AS was ON was.state = 0
+        WHERE want IS NULL OR CASE want WHEN 0 THEN was.revision IS NULL WHEN -1 THEN was.revision IS NOT NULL ELSE was.revision = want END
+    ), logged AS (
+        INSERT INTO log SELECT next, 0, 0, coalesce(since, next), coalesce(times, 0) + 1, NULL, NULL, name, content FROM written
+    ), added AS (
+        INSERT INTO head SELECT name, NULL FROM written WHERE since IS NULL
+    ), detached AS (
+        UPDATE head SET lease = NULL WHERE key = ANY (ARRAY(SELECT name FROM written WHERE held_by IS NOT NULL))
+    )
+    SELECT n, 0, NULL::bigint, NULL::bytea, NULL::bytea, next, coalesce(since, next), coalesce(times, 0) + 1, NULL::bigint, NULL::bigint
+    FROM written;
+    RETURN NEXT (0, 1, last, NULL, NULL, NULL, is_unwatched(), NULL, NULL, (SELECT * FROM kvdb_life()))::answer;
+END $$;

@@ -38,6 +38,9 @@ const FUNCTIONS: &str = concat!(
     include_str!("../../sql/finish.sql"),
 );
 
+/// The level that has `kvdb_put_set`.
+pub(crate) const PUT_SET_LEVEL: usize = 6;
+
 /// The level that has the recovery delay, and whose `hello` describes the copy of the store.
 pub(crate) const RECOVERY_LEVEL: usize = 5;
 

@@ -1,15 +1,14 @@
-//! Group commit. Writes that arrive while others are waiting for the disk are sent as one group, and share the next flush.
+//! Sends a group of writes on one connection, and makes them durable with one flush.
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
 
 use futures_util::future::{Either, maybe_done, select};
 use futures_util::poll;
-use kvdb_core::backend::Gate;
-use kvdb_core::{Error, ErrorKind, Result};
-use kvdb_net::{Call as Kind, Grouped, Grouping, SharedError};
-use tokio::sync::oneshot;
+use kvdb_core::{Error, ErrorKind, Result, Retry};
+use kvdb_net::Call as Kind;
+use tokio::sync::SemaphorePermit;
 
 use crate::call::{Call, ReplyRow};
 use crate::connection::client::Client;
@@ -18,14 +17,12 @@ use crate::connection::session;
 use crate::connection::signal::Notification;
 use crate::error::error;
 
-/// One group waits for the disk while the next one is evaluated.
-const GROUPING: Grouping = Grouping { calls: 64, bytes: 4 << 20, groups: 2 };
-
 /// A group up to this size reaches the server promptly on any network. While a larger group is in transit, a healthy
 /// connection can look lost.
 const SMALL: usize = 64 << 10;
 
 /// A call that changes keys.
+#[derive(Clone)]
 pub(crate) struct Write {
     pub(crate) call: Call,
     /// The size of all keys and values.
@@ -33,76 +30,28 @@ pub(crate) struct Write {
     pub(crate) notification: Notification,
 }
 
-struct Job {
-    write: Write,
-    done: oneshot::Sender<Result<Vec<ReplyRow>>>,
-    /// Set by the sender before it sends, or by the caller when it cancels. The side that sets it first wins.
-    taken: Arc<AtomicBool>,
-}
+/// The rows of each call, or its error.
+pub(crate) type Replies = Vec<Result<Vec<ReplyRow>>>;
 
-#[derive(Debug)]
-pub(crate) struct Writer {
-    client: Arc<Client>,
-    groups: Grouped<Job>,
-}
-
-impl Writer {
-    pub(crate) fn start(client: &Arc<Client>) -> Self {
-        let sender = Arc::clone(client);
-        let groups = Grouped::start(GROUPING, move |jobs| send(Arc::clone(&sender), jobs));
-        Self { client: Arc::clone(client), groups }
-    }
-
-    /// Queues a write, and waits until its result is on disk.
-    ///
-    /// # Cancel safety
-    /// Dropping the future does not cancel a write that has been sent.
-    pub(crate) async fn write(&self, write: Write) -> Result<Vec<ReplyRow>> {
-        let (done, reply) = oneshot::channel();
-        let taken = Arc::new(AtomicBool::new(false));
-        let bytes = write.bytes;
-        self.groups.add(Job { write, done, taken: Arc::clone(&taken) }, bytes)?;
-        let cancelled = async {
-            let error = self.client.lookups.until_late(1).await;
-            (!self.client.is_connected() && !taken.swap(true, Relaxed)).then_some(error)
-        };
-        tokio::select! {
-            biased;
-            reply = reply => reply.map_err(|_| Gate::closed_error())?,
-            Some(error) = cancelled => Err(error.into()),
-        }
-    }
-}
-
-/// Sends a group of calls and waits for the replies. Returns early if the connection falls silent, to unblock the next group.
-async fn send(client: Arc<Client>, mut jobs: Vec<Job>) {
-    // Skip the writes whose callers have already given up.
-    jobs.retain(|job| !job.done.is_closed());
-    if jobs.is_empty() {
-        return;
-    }
-    let link = match client.link_for_writes().await {
-        Ok(link) => link,
-        // Nothing was sent.
-        Err(error) => {
-            let error = SharedError::new(error);
-            for job in jobs {
-                let _ = job.done.send(Err(error.error()));
+/// Sends the writes, and waits until their results are on disk. The future must be polled to its end, because an unread reply blocks
+/// all later replies. `slot` is released early if the connection falls silent, because the next group then takes another one.
+pub(crate) async fn send(
+    client: &Arc<Client>,
+    slot: Option<SemaphorePermit<'_>>,
+    writes: Vec<Write>,
+) -> Result<Replies> {
+    let link = client.link_for_writes().await?;
+    let is_small = writes.iter().map(|write| write.bytes).sum::<usize>() <= SMALL;
+    let exchange = pin!(exchange(client, &link, writes));
+    let silence = pin!(client.loses(&link));
+    match select(exchange, silence).await {
+        Either::Left((replies, _)) => Ok(replies),
+        Either::Right(((), exchange)) => {
+            drop(slot);
+            if is_small {
+                tokio::spawn(abort_if_lost(Arc::clone(client), Arc::clone(&link)));
             }
-            return;
-        }
-    };
-    // More callers may have given up while the connection was being opened.
-    jobs.retain(|job| !job.done.is_closed() && !job.taken.swap(true, Relaxed));
-    if jobs.is_empty() {
-        return;
-    }
-    let is_small = jobs.iter().map(|job| job.write.bytes).sum::<usize>() <= SMALL;
-    let exchange = Box::pin(exchange(Arc::clone(&client), Arc::clone(&link), jobs));
-    if let Either::Right(((), exchange)) = select(exchange, pin!(client.loses(&link))).await {
-        tokio::spawn(exchange);
-        if is_small {
-            tokio::spawn(abort_if_lost(Arc::clone(&client), Arc::clone(&link)));
+            Ok(exchange.await)
         }
     }
 }
@@ -119,19 +68,17 @@ async fn abort_if_lost(client: Arc<Client>, silent: Arc<Link>) -> Result<()> {
 /// Pipelines the calls, or sends them one by one behind a pooler. Each call is a separate transaction that does not wait for
 /// the disk. `publish` then flushes all of them, and the watches are notified. A single call on a direct connection waits for
 /// the disk itself, unless another client is writing.
-async fn exchange(client: Arc<Client>, link: Arc<Link>, jobs: Vec<Job>) {
+async fn exchange(client: &Client, link: &Arc<Link>, writes: Vec<Write>) -> Replies {
     // This needs a direct connection: behind a pooler, a later `publish` could reach another server than the write.
-    let alone = jobs.len() == 1 && link.is_direct;
+    let alone = link.is_direct && matches!(&writes[..], [write] if write.call.can_flush());
     let mut notification = Notification::default();
-    let mut calls = Vec::with_capacity(jobs.len());
-    let mut waiting = Vec::with_capacity(jobs.len());
-    for job in jobs {
-        notification.add(job.write.notification);
-        let call = job.write.call.alone(alone);
+    let mut calls = Vec::with_capacity(writes.len());
+    for write in writes {
+        notification.add(write.notification);
+        let call = write.call.alone(alone);
         link.parse(&call).await;
         // A call is sent when it is first polled.
         calls.push(Box::pin(maybe_done(link.run(call))));
-        waiting.push(job.done);
     }
     let publish = Call::new("publish");
     link.parse(&publish).await;
@@ -197,19 +144,17 @@ async fn exchange(client: Arc<Client>, link: Arc<Link>, jobs: Vec<Job>) {
     if client.signal.has_watches() {
         client.signal.notified(&payload);
     }
-    for (done, reply) in waiting.into_iter().zip(replies) {
-        let reply = match (reply, &lost) {
-            (Ok(_), Some(lost)) => Err(unsure(lost)),
-            (Ok(rows), None) if is_undone(&rows) => {
-                Err(unsure(&Error::new(ErrorKind::Unavailable, "the server stopped before the write was on disk")))
-            }
-            (reply, _) => reply.map_err(|source| error(Kind::Write, source)),
-        };
-        let _ = done.send(reply);
-    }
+    let replies = replies.into_iter().map(|reply| match (reply, &lost) {
+        (Ok(_), Some(lost)) => Err(unsure(lost)),
+        (Ok(rows), None) if is_undone(&rows) => {
+            Err(unsure(&Error::new(ErrorKind::Unavailable, "the server stopped before the write was on disk")))
+        }
+        (reply, _) => reply.map_err(|source| error(Kind::Write, source)),
+    });
+    replies.collect()
 }
 
 /// Returns the ambiguous error for a write that ran but was not confirmed on disk. A crash may still undo that write.
 fn unsure(lost: &Error) -> Error {
-    Error::new(lost.kind().clone(), lost.message().to_owned()).with_retry(kvdb_core::Retry::Ambiguous)
+    Error::new(lost.kind().clone(), lost.message().to_owned()).with_retry(Retry::Ambiguous)
 }

@@ -5,3 +5,4 @@ pub(crate) mod list;
 pub(crate) mod prepare;
 pub(crate) mod program;
 pub(crate) mod read;
+pub(crate) mod writer;

@@ -227,13 +227,7 @@ pub(crate) fn put_one(batch: &Batch, recovery_delay: Duration) -> Option<Write> 
     let [Op::Put { key, value, lease, previous }] = &batch.ops[..] else { return None };
     let wanted = match &batch.guards[..] {
         [] => None,
-        [guard] if guard.key() == key => Some(match guard {
-            Guard::Absent(_) => 0,
-            Guard::Present(_) => -1,
-            // No write has this revision.
-            Guard::Unchanged(_, Revision::ZERO) => -2,
-            Guard::Unchanged(_, revision) => number(*revision),
-        }),
+        [guard] if guard.key() == key => Some(wanted(guard)),
         _ => return None,
     };
     let call = Call::new("put")
@@ -245,6 +239,17 @@ pub(crate) fn put_one(batch: &Batch, recovery_delay: Duration) -> Option<Write> 
     let mut notification = Notification::default();
     notification.key(key.as_bytes());
     Some(Write { call, bytes: key.len() + value.len(), notification })
+}
+
+/// Encodes a guard as the argument `wanted` of `put`.
+pub(crate) fn wanted(guard: &Guard) -> i64 {
+    match guard {
+        Guard::Absent(_) => 0,
+        Guard::Present(_) => -1,
+        // No write has this revision.
+        Guard::Unchanged(_, Revision::ZERO) => -2,
+        Guard::Unchanged(_, revision) => number(*revision),
+    }
 }
 
 /// Encodes a handle's recovery delay for the flags of its puts.

@@ -8,12 +8,26 @@ use kvdb_core::{
     Error, Fetched, Key, KeyRange, NativeCompare, NativeOp, NativeReply, NativeResult, NativeTxn, Op, OpResult, Page,
     Read, Result, Revision, Scan,
 };
+use kvdb_net::Reader;
 use tokio_postgres::types::Type;
 
 use crate::call::{Blob, Call, Horizon, number};
 use crate::connection::client::Client;
 use crate::error::unexpected;
 use crate::keys::list::list;
+
+/// The maximum number of gets that share a statement.
+pub(crate) const GROUP_KEYS: usize = 64;
+
+impl Reader for Client {
+    async fn get_one(self: &Arc<Self>, key: &Key, read: &Read) -> Result<Fetched> {
+        get(self, std::slice::from_ref(key), read).await?.pop().ok_or_else(unexpected)
+    }
+
+    async fn get_each(self: &Arc<Self>, keys: &[Key]) -> Result<Vec<Option<Fetched>>> {
+        Ok(get(self, keys, &Read::default()).await?.into_iter().map(Some).collect())
+    }
+}
 
 /// Reads keys at one revision.
 pub(crate) async fn get(client: &Arc<Client>, keys: &[Key], read: &Read) -> Result<Vec<Fetched>> {

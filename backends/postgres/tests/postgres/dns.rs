@@ -65,7 +65,8 @@ async fn connections_stay_open_when_the_name_gets_another_address_of_the_server(
     let other = SocketAddr::from((Ipv4Addr::LOCALHOST, proxies[1].port()));
     kvdb_net::set_addresses("localhost", proxies[0].port(), vec![other]);
     until("the handle uses the new address", async || {
-        join_all((0..16).map(|_| get(&store, "a"))).await;
+        let range = KeyRange::single("a".into());
+        join_all((0..16).map(|_| names(&store, &range))).await;
         proxies[1].open() >= 2
     })
     .await;

@@ -9,7 +9,7 @@ use super::shared_server::{create_at_level, handle, sql};
 use super::*;
 
 /// Connects with a role that may use the store, but not migrate it.
-async fn app(config: &PostgresConfig) -> Handle {
+pub(super) async fn app(config: &PostgresConfig) -> Handle {
     let grant =
         "CREATE ROLE app@ LOGIN; GRANT USAGE ON SCHEMA @ TO app@; GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA @ TO app@";
     sql(server(), config, grant);

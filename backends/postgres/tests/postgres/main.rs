@@ -14,6 +14,7 @@ mod earlier_levels;
 mod errors;
 mod failovers;
 mod gateways;
+mod groups;
 mod hidden_sessions;
 mod incomplete_schema;
 mod leases;

@@ -73,7 +73,7 @@ async fn recovers(is_pooler: bool, host_is_dead: bool, options: Options) {
     let kv = handle(&[&first, &second], &options).await;
     let (lock, mut watch) = (kv.lock("job").await.unwrap(), kv.watch_key("w").await.unwrap());
     until("the handle has several connections", async || {
-        join_all((0..8).map(|_| kv.get("a").into_future())).await;
+        join_all((0..8).map(|_| kv.count("a").into_future())).await;
         first.proxy.connections() >= 3
     })
     .await;

@@ -15,6 +15,7 @@ const WRITE: &str = r"SELECT count(*) FROM @.write(
     '{1,0,0,0,0,0,0}'
 );
 SELECT count(*) FROM @.put(true, 'k2', '1', NULL, NULL, 0);
+SELECT count(*) FROM @.kvdb_put_set('{k4,k5}', '{1,1}', '{NULL,-1}', '{x}');
 SELECT count(*) FROM @.get('{k3}', NULL);
 SELECT @.grant_lease((random() * 1e15)::bigint, 3600000), @.keep_lease(1)";
 

@@ -133,7 +133,11 @@ impl Client {
             self.has_grown.store(true, Ordering::Release);
         }
         let mut is_new_link = false;
+        let mut is_resent = false;
         loop {
+            if request.is_shared && (std::mem::replace(&mut is_resent, true) || !self.is_ready()) {
+                return Err(Error::new(ErrorKind::Unavailable, "the writes of a group cannot be sent at once"));
+            }
             let link = self.link().await?;
             let command = link.command(&self.settings, request, self.seen());
             let sent = self.send(&link, &command, request.call, request.size());
@@ -247,6 +251,11 @@ impl Client {
     pub(crate) fn present(&self) -> Option<Arc<Link>> {
         let lacks_store = |link: &Link| link.epoch.name.is_empty() && self.has_grown.load(Ordering::Acquire);
         self.current.lock().link.clone().filter(|link| !link.connection.is_closed() && !lacks_store(link))
+    }
+
+    /// Returns whether a call would be sent without waiting for a connection or a confirmation.
+    fn is_ready(&self) -> bool {
+        self.present().is_some_and(|link| link.confirmations.as_deref().is_none_or(Confirmations::admits_now))
     }
 
     async fn link(self: &Arc<Self>) -> Result<Arc<Link>> {

@@ -163,10 +163,19 @@ impl Confirmations {
         Ok(reply)
     }
 
+    fn oldest_valid_round(&self) -> Instant {
+        self.marks.lock().doubted_at.max(ago(MAX_AGE))
+    }
+
+    /// Returns whether a call would be admitted or refused without waiting for a round.
+    pub(crate) fn admits_now(&self) -> bool {
+        let since = self.oldest_valid_round();
+        self.last.borrow().as_ref().is_some_and(|round| round.began >= since)
+    }
+
     /// Refuses a call before it is sent, unless the server has a recent confirmation or gets one.
     async fn admit(&self) -> Result<()> {
-        let since = self.marks.lock().doubted_at.max(ago(MAX_AGE));
-        let verdict = self.verdict(since);
+        let verdict = self.verdict(self.oldest_valid_round());
         // Give up before the caller's timeout, which would make an unsent write ambiguous.
         match Gate::queue_deadline() {
             Some(end) => timeout_at(end, verdict).await.map_err(|_| self.overdue())?.allow_call(),
@@ -211,7 +220,7 @@ impl Confirmations {
         }
     }
 
-    fn doubt(&self) {
+    pub(crate) fn doubt(&self) {
         self.marks.lock().doubted_at = Instant::now();
     }
 }

@@ -1,4 +1,4 @@
-//! Encodes transactions as script arguments, and decodes their results. Gets and batches are transactions, too.
+//! Encodes transactions as script arguments, and decodes their results. Batches are transactions, too.
 
 use bytes::Bytes;
 use kvdb_core::{
@@ -16,40 +16,46 @@ use crate::script::{ScriptRequest, Values, argument};
 const FIRST_ARGUMENT: usize = 5;
 
 pub(crate) fn request(txn: &NativeTxn) -> Result<ScriptRequest> {
-    let mut request = match txn.then.as_slice() {
-        _ if !txn.compares.is_empty() || !txn.otherwise.is_empty() => Plan::request(txn)?,
-        [NativeOp::Get { key }] => ScriptRequest::new("get", vec![key.clone().into_bytes()]),
-        [NativeOp::Write(Op::Put { key, value, lease: None, previous })] if !key.is_empty() => {
+    match txn.then.as_slice() {
+        [NativeOp::Write(Op::Put { key, value, lease: None, previous })]
+            if !key.is_empty() && txn.compares.is_empty() && txn.otherwise.is_empty() =>
+        {
             let mut arguments = vec![key.clone().into_bytes(), value.clone()];
             arguments.extend(previous.then(|| "previous".into()));
-            ScriptRequest { call: Call::Write, grows: true, ..ScriptRequest::new("put", arguments) }
+            Ok(ScriptRequest { needs_room: !txn.allow_when_full, ..ScriptRequest::growing("put", arguments) })
         }
-        _ => Plan::request(txn)?,
-    };
-    request.needs_room = request.grows && !txn.allow_when_full;
-    Ok(request)
+        _ => plan([txn]),
+    }
 }
 
-/// A transaction in the form that `lua/transactions.lua` describes.
+/// Returns the request that runs these transactions one after another.
+pub(crate) fn plan<'a>(txns: impl IntoIterator<Item = &'a NativeTxn>) -> Result<ScriptRequest> {
+    let mut plan = Plan {
+        items: PackedArray::new(),
+        request: ScriptRequest::new("txn", vec![Bytes::new()]),
+        skips_recovery_delay: false,
+        allow_when_full: false,
+    };
+    for txn in txns {
+        plan.skips_recovery_delay = txn.skips_recovery_delay;
+        plan.allow_when_full = txn.allow_when_full;
+        plan.add_txn(txn, false)?;
+    }
+    *plan.request.arguments.first_mut().ok_or_else(unexpected)? = plan.items.finish();
+    Ok(plan.request)
+}
+
+/// Transactions in the form that `lua/transactions.lua` describes.
 struct Plan {
     items: PackedArray,
     /// The request's first argument is reserved for `items`. Values and operands follow.
     request: ScriptRequest,
+    /// These two are settings of the outermost transaction that is being added.
     skips_recovery_delay: bool,
+    allow_when_full: bool,
 }
 
 impl Plan {
-    fn request(txn: &NativeTxn) -> Result<ScriptRequest> {
-        let mut plan = Self {
-            items: PackedArray::new(),
-            request: ScriptRequest::new("txn", vec![Bytes::new()]),
-            skips_recovery_delay: txn.skips_recovery_delay,
-        };
-        plan.add_txn(txn, false)?;
-        *plan.request.arguments.first_mut().ok_or_else(unexpected)? = plan.items.finish();
-        Ok(plan.request)
-    }
-
     /// `wants_absent` is true if an enclosing branch requires a key to be absent. The script refuses to create leased keys in
     /// such a branch during the recovery delay.
     fn add_txn(&mut self, txn: &NativeTxn, wants_absent: bool) -> Result<()> {
@@ -151,6 +157,7 @@ impl Plan {
             LeaseChange::Keep => self.items.boolean(false),
         };
         self.request.grows = true;
+        self.request.needs_room |= !self.allow_when_full;
         Ok(())
     }
 

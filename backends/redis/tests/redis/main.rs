@@ -7,6 +7,7 @@
 
 mod clocks;
 mod deployments;
+mod groups;
 mod hidden_policy;
 mod hosted_servers;
 mod lagging_watches;

@@ -164,6 +164,21 @@ async fn a_read_does_not_vouch_for_a_write_that_was_given_up_unconfirmed() {
     until("a read is done", async || read(&store, "a").await.is_ok()).await;
 }
 
+#[tokio::test]
+#[ignore = "needs: redis; run: gate"]
+async fn a_read_does_not_vouch_for_a_write_that_was_given_up_while_its_group_waits() {
+    let servers = Monitored::start(3);
+    let store = servers.open().await;
+    servers.sentinels.iter().for_each(|sentinel| sentinel.way.stall());
+    let moment = Duration::from_millis(300);
+    let given_up = async {
+        timeout(moment, write(&store, "a", "2")).await.unwrap_err();
+        timeout(moment, read(&store, "a")).await.unwrap_err();
+        servers.sentinels.iter().for_each(|sentinel| sentinel.way.heal().unwrap());
+    };
+    let _ = tokio::join!(biased; write(&store, "lone", ""), write(&store, "patient", ""), given_up);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs: redis; run: gate"]
 async fn one_sentinel_that_is_down_stops_no_get_and_no_put() {

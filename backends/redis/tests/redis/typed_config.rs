@@ -2,7 +2,7 @@
 
 use kvdb_core::Secret;
 use kvdb_redis::RedisConfig;
-use kvdb_test_helpers::{batching, open_handle, with};
+use kvdb_test_helpers::{open_handle, with};
 
 use super::server::PASSWORD;
 use super::*;
@@ -33,15 +33,15 @@ async fn the_password_file_is_read_at_first_and_after_a_refusal() {
 
 #[tokio::test]
 #[ignore = "needs: redis; run: gate"]
-async fn batch_makes_puts_share_revisions() {
+async fn batch_orders_the_calls_on_a_key() {
     let server = Server::start(&[]);
     let endpoints = [server.endpoint.clone()];
     let config = with!(config(), batch = true);
     let kv = open_handle("redis", config.open(&endpoints).await.unwrap(), "app", &Options::new()).unwrap();
     kv.put("a", "1").await.unwrap();
-    let revisions = || server.ask(&format!("XLEN {}", part("log")));
-    let (puts, _) = batching::requests_of_puts_and_gets(&kv, revisions).await;
-    assert_eq!(puts, 3, "one alone, then 128 and 127");
+    let (_, _, found) =
+        tokio::join!(biased; kv.put("lone", "").into_future(), kv.put("a", "2").into_future(), value(&kv, "a"));
+    assert_eq!(found.unwrap(), "2", "without the option, a lone get overtakes a queued put");
 
     assert_says(&RedisBackend::open(&endpoints, &config).await.unwrap_err(), "`RedisConfig::open`");
 }

@@ -51,6 +51,11 @@ const READ_BYTES: usize = 16;
 /// The fixed overhead of a multi-read request.
 const FRAME_BYTES: usize = 64;
 
+/// Returns how many values fit into one reply, however large they are.
+pub(crate) fn reads_per_reply(value_bytes: usize) -> usize {
+    (REPLY_BYTES / value_bytes).max(1)
+}
+
 pub(crate) struct Results {
     /// In the order of the reads.
     pub(crate) found: Vec<Found>,
@@ -212,7 +217,7 @@ async fn send_all(client: &Client, mut unsent: Vec<MultiRead<'_>>) -> Result<Res
 /// Reads any number of nodes, but not atomically. It needs no sizes, because each request has only as many reads as fit into a
 /// reply with the largest values.
 pub(crate) async fn read_in_parts(client: &Client, reads: &[NodeRead]) -> Result<Vec<Found>> {
-    let mut parts = reads.chunks((REPLY_BYTES / client.request_bytes).max(1));
+    let mut parts = reads.chunks(reads_per_reply(client.request_bytes));
     let is_long = parts.len() > PARTS_AT_ONCE;
     let mut found = Vec::with_capacity(reads.len());
     let mut pending = FuturesOrdered::new();

@@ -1,8 +1,10 @@
 //! Reads individual keys, and implements the barrier for strict reads.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
-use kvdb_core::{Consistency, Entry, Fetched, Key, LeaseId, Read, Result, Revision};
-use kvdb_net::Call;
+use kvdb_core::{Consistency, Entry, Error, Fetched, Key, LeaseId, Read, Result, Revision};
+use kvdb_net::{Call, Reader};
 
 use crate::connection::Client;
 use crate::connection::wire::{Found, NodeRead, Write};
@@ -10,6 +12,19 @@ use crate::error::{Cause, explain};
 use crate::keys::multi_read::{last_change, read_at_once};
 use crate::state::Ensemble;
 use crate::znode::{Stat, path};
+
+impl Reader for Ensemble {
+    async fn get_one(self: &Arc<Self>, key: &Key, read: &Read) -> Result<Fetched> {
+        self.gate.check()?;
+        self.sessions.settings.authorized(|| self.get(key, read)).await
+    }
+
+    async fn get_each(self: &Arc<Self>, keys: &[Key]) -> Result<Vec<Option<Fetched>>> {
+        self.gate.check()?;
+        let refused = || Error::invalid("the server limits the reads of one request");
+        Ok(self.get_together(keys).await?.ok_or_else(refused)?.into_iter().map(Some).collect())
+    }
+}
 
 impl Ensemble {
     /// Returns a zxid such that a read starting now sees every write up to it.

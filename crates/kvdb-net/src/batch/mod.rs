@@ -1,62 +1,46 @@
-//! Implements the `batch` option, which combines a handle's concurrent puts and gets into transactions.
-//!
-//! A call first waits for earlier calls on the same key ([`order`]). It then joins the next group of gets or writes
-//! ([`lane`]), which is sent as one transaction ([`request`]).
+//! Implements the `batch` option. A call first waits for earlier calls on the same key ([`order`]). A plain put can then share a commit
+//! with others ([`puts`]).
 
-mod lane;
 mod order;
-mod request;
+mod puts;
 
-use std::fmt;
 use std::sync::Arc;
 
 use kvdb_core::backend::Facts;
 use kvdb_core::backend::decorator::Decorator;
 use kvdb_core::{AtOnce, Backend, Batch, Fetched, Key, Op, Outcome, Read, Result};
 
-use self::lane::Lane;
 use self::order::Order;
+use self::puts::{Put, Puts};
+use crate::{Call, Lane};
 
-/// Wraps `store` so that concurrent puts share one commit, and concurrent gets share one read of at most `max_gets`
-/// keys. Shared reads use [`Backend::native_txn`] if the store supports it, and [`Backend::get_together`] otherwise.
+/// Wraps `store` so that concurrent puts share one commit, and therefore one revision. It also does what [`ordered`] does.
 ///
-/// A call never waits for a later call, and a lone call is sent unchanged. Puts that share a commit have the same
-/// revision. If the store rejects a group, each call is sent individually and gets its own result. Gets and writes on
-/// the same key run in the order they began.
-///
-/// `on_get` receives the result of each linearizable get, for backends whose watches depend on those results.
+/// A call never waits for a later call, and a lone call is sent unchanged. If the store rejects a group, each put is sent
+/// individually and gets its own result.
 ///
 /// This function must be called in a Tokio runtime.
 #[must_use]
-pub fn batched(
+pub fn batched(store: Arc<dyn Backend>) -> Arc<dyn Backend> {
+    Arc::new(Batched { puts: Some(Arc::new(Puts::start(&store))), order: Arc::default(), store })
+}
+
+/// Wraps `store` so that the gets and writes of one key run in the order in which they began. That is all that the `batch` option needs
+/// from a store whose writes share requests anyway.
+#[must_use]
+pub fn ordered(store: Arc<dyn Backend>) -> Arc<dyn Backend> {
+    Arc::new(Batched { puts: None, order: Arc::default(), store })
+}
+
+#[derive(derive_more::Debug)]
+#[debug("Batched({store:?})")]
+struct Batched {
     store: Arc<dyn Backend>,
-    max_gets: usize,
-    on_get: impl Fn(&Key, &Fetched) + Send + Sync + 'static,
-) -> Arc<dyn Backend> {
-    let order = Arc::new(Order::default());
-    let limits = store.limits();
-    Arc::new(Batched {
-        gets: Lane::start(&store, &order, max_gets),
-        writes: Lane::start(&store, &order, limits.batch_ops.min(limits.leases_per_batch)),
-        on_get,
-        store,
-    })
+    order: Arc<Order>,
+    puts: Option<Arc<Lane<Puts>>>,
 }
 
-struct Batched<F> {
-    store: Arc<dyn Backend>,
-    gets: Arc<Lane<Key>>,
-    writes: Arc<Lane<Batch>>,
-    on_get: F,
-}
-
-impl<F> fmt::Debug for Batched<F> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Batched").field(&self.store).finish()
-    }
-}
-
-impl<F: Fn(&Key, &Fetched) + Send + Sync + 'static> Decorator for Batched<F> {
+impl Decorator for Batched {
     fn inner(&self) -> &dyn Backend {
         &*self.store
     }
@@ -65,17 +49,33 @@ impl<F: Fn(&Key, &Fetched) + Send + Sync + 'static> Decorator for Batched<F> {
         if *read != Read::default() {
             return self.store.get(key, read).await;
         }
-        self.gets.call(key, key.clone()).await.inspect(|fetched| (self.on_get)(key, fetched))
+        let store = Arc::clone(&self.store);
+        let wanted = key.clone();
+        self.order
+            .run(key, Call::Read, |turn| async move {
+                let _turn = turn;
+                store.get(&wanted, &Read::default()).await
+            })
+            .await
     }
 
     async fn commit(&self, batch: &Batch) -> Result<Outcome> {
-        match batch.ops.as_slice() {
-            [Op::Put { key, .. } | Op::Delete { key, .. }] => self.writes.call(key, batch.clone()).await,
-            _ => self.store.commit(batch).await,
-        }
+        let [Op::Put { key, .. } | Op::Delete { key, .. }] = batch.ops.as_slice() else {
+            return self.store.commit(batch).await;
+        };
+        let store = Arc::clone(&self.store);
+        let lane = self.puts.clone().zip(puts::size(batch));
+        let batch = batch.clone();
+        let write = |turn| async move {
+            match lane {
+                Some((lane, bytes)) => lane.call(Put { batch, _turn: turn }, bytes).await,
+                None => store.commit(&batch).await,
+            }
+        };
+        self.order.run(key, Call::Write, write).await
     }
 
-    /// The lanes have their own limit.
+    /// The engine's limit would reorder writes, so [`Order`] has its own.
     fn facts(&self) -> Facts {
         Facts { writes_at_once: None, ..self.store.facts() }
     }

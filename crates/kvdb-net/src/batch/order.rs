@@ -3,29 +3,39 @@
 //! Each key with pending calls has a FIFO read-write lock. A call may run while it holds that lock, which is its *turn*.
 
 use std::collections::HashMap;
+use std::pin::pin;
 use std::sync::Arc;
+use std::task::Poll;
 
-use futures_util::future::{BoxFuture, Either, Shared, WeakShared};
-use kvdb_core::Key;
+use futures_util::future::Either;
+use futures_util::poll;
+use kvdb_core::backend::Gate;
+use kvdb_core::{Key, Result};
 use parking_lot::Mutex;
-use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
+use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, OwnedSemaphorePermit, RwLock, Semaphore};
 use tokio::task::unconstrained;
+use tokio::time::{Instant, timeout_at};
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::Call;
+use crate::lane::{Overdue, closed};
 
-/// A call that its caller polls directly, which avoids a hand-off to another task.
-pub(super) type Inline = Shared<BoxFuture<'static, ()>>;
+/// How many writes can have a turn at once. Further writes wait, so that their timeout is safe to retry (contract 10.3).
+const WRITES: usize = 512;
 
-/// The keys with pending calls. No call is polled or dropped while the mutex is held.
-#[derive(Debug, Default)]
-pub(super) struct Order(Mutex<HashMap<Key, OpenCalls>>);
+#[derive(Debug)]
+pub(super) struct Order {
+    /// The keys with pending calls. No call is polled or dropped while the mutex is held.
+    keys: Mutex<HashMap<Key, OpenCalls>>,
+    writes: Arc<Semaphore>,
+    overdue: Overdue,
+}
 
 #[derive(Debug, Default)]
 struct OpenCalls {
     count: usize,
     /// Tokio grants this lock in FIFO order.
     lock: Arc<RwLock<()>>,
-    inline: Option<WeakShared<BoxFuture<'static, ()>>>,
 }
 
 /// Keeps a call counted in `OpenCalls::count` until dropped.
@@ -37,47 +47,72 @@ struct Position {
 /// Permission for a call to run. Several reads of a key can hold a turn at the same time.
 pub(super) struct Turn {
     _guard: Either<OwnedRwLockReadGuard<()>, OwnedRwLockWriteGuard<()>>,
+    _permit: Option<OwnedSemaphorePermit>,
     _position: Position,
 }
 
+impl Default for Order {
+    fn default() -> Self {
+        Self { keys: Mutex::default(), writes: Arc::new(Semaphore::new(WRITES)), overdue: Overdue::default() }
+    }
+}
+
 impl Order {
-    /// Waits for the earlier calls on `key`. The first poll fixes the order.
-    pub(super) fn turn(self: &Arc<Self>, key: &Key, call: Call) -> BoxFuture<'static, Turn> {
-        let (lock, inline) = {
-            let mut keys = self.0.lock();
-            let open = keys.entry(key.clone()).or_default();
-            open.count += 1;
-            (Arc::clone(&open.lock), open.inline.take())
-        };
-        // Finish an earlier inline call in a task. Its caller may have stopped polling it in order to await this call.
-        if let Some(inline) = inline.and_then(|inline| inline.upgrade()) {
-            tokio::spawn(inline);
+    /// Runs `work` after the earlier calls on `key`. The first poll fixes the order.
+    pub(super) async fn run<T: Send + 'static, F: Future<Output = Result<T>> + Send>(
+        self: &Arc<Self>,
+        key: &Key,
+        call: Call,
+        work: impl FnOnce(Turn) -> F + Send + 'static,
+    ) -> Result<T> {
+        // Without `unconstrained`, a task that has used up its coop budget would not join the lock's queue on the first poll.
+        let turn = unconstrained(Arc::clone(self).turn(key.clone(), call));
+        let deadline = Gate::queue_deadline();
+        let mut running = Box::pin(Gate::with_queue_deadline(deadline, async move { work(turn.await?).await }));
+        if let Poll::Ready(result) = poll!(&mut running) {
+            return result;
         }
-        let position = Position { order: Arc::clone(self), key: key.clone() };
-        // Without `unconstrained`, a task that has used up its coop budget would not join the lock's queue on the first
-        // poll.
-        Box::pin(unconstrained(async move {
-            let guard = match call {
-                Call::Read => Either::Left(lock.read_owned().await),
-                Call::Write => Either::Right(lock.write_owned().await),
-            };
-            Turn { _guard: guard, _position: position }
-        }))
+        // The rest runs in a task, so that a caller that stops polling does not block later calls on the key.
+        AbortOnDropHandle::new(tokio::spawn(running)).await.unwrap_or_else(|_| Err(closed(call)))
     }
 
-    /// Ensures that a task drives `inline` as soon as a second call on `key` is pending.
-    pub(super) fn keep_running(&self, key: &Key, inline: &Inline) {
-        if let Some(open) = self.0.lock().get_mut(key).filter(|open| open.count == 1) {
-            open.inline = inline.downgrade();
-            return;
+    async fn turn(self: Arc<Self>, key: Key, call: Call) -> Result<Turn> {
+        let lock = {
+            let mut keys = self.keys.lock();
+            let open = keys.entry(key.clone()).or_default();
+            open.count += 1;
+            Arc::clone(&open.lock)
+        };
+        let position = Position { order: Arc::clone(&self), key };
+        // A read needs no deadline, because its timeout is always safe to retry.
+        if call == Call::Read {
+            return Ok(Turn { _guard: Either::Left(lock.read_owned().await), _permit: None, _position: position });
         }
-        tokio::spawn(inline.clone());
+        let turn = async {
+            let guard = Either::Right(lock.write_owned().await);
+            Turn { _guard: guard, _permit: Arc::clone(&self.writes).acquire_owned().await.ok(), _position: position }
+        };
+        self.in_time(turn).await
+    }
+
+    /// Waits for a write's turn until the call's queue deadline.
+    async fn in_time(&self, turn: impl Future<Output = Turn>) -> Result<Turn> {
+        let Some(deadline) = Gate::queue_deadline() else { return Ok(turn.await) };
+        self.overdue.check(deadline)?;
+        let mut turn = pin!(turn);
+        if let Poll::Ready(turn) = poll!(&mut turn) {
+            return Ok(turn);
+        }
+        match timeout_at(deadline, turn).await {
+            Ok(turn) if Instant::now() < deadline => Ok(turn),
+            _ => Err(self.overdue.note()),
+        }
     }
 }
 
 impl Drop for Position {
     fn drop(&mut self) {
-        let mut keys = self.order.0.lock();
+        let mut keys = self.order.keys.lock();
         let Some(open) = keys.get_mut(&self.key) else { return };
         open.count -= 1;
         if open.count == 0 {
