@@ -23,6 +23,8 @@ const TICK: Duration = Duration::from_millis(250);
 const ASK: Duration = Duration::from_millis(800);
 /// How often the client on duty trims the history.
 const HISTORY: Duration = Duration::from_secs(1);
+/// `kvdb_trim` stops after this long even if it has more to delete.
+const LONGEST_TRIM: Duration = Duration::from_millis(100);
 /// How often to check for dead rows that vacuum cannot remove, and how many of them trigger a rewrite.
 const SHRINK: Duration = Duration::from_secs(10);
 const DEAD: i64 = 50_000;
@@ -149,6 +151,8 @@ impl Upkeep {
             }
             if self.on_duty && is_due(&mut self.history, HISTORY) {
                 trim(client, link).await?;
+                // Grouped puts add history faster than one call a second can delete it, so continue at the next tick.
+                self.history.take_if(|began| began.elapsed() >= LONGEST_TRIM);
             }
             if self.on_duty && client.config.rewrite_tables && is_due(&mut self.shrunk, SHRINK) {
                 // This fails if another client reads the table for too long. The next attempt is soon enough.
