@@ -3,6 +3,7 @@
 mod ambiguous_writes;
 mod app_calls;
 mod bursts;
+mod concurrent;
 mod deadline;
 mod outage;
 mod retry;
@@ -22,6 +23,9 @@ tests! {
         "10.10 a handle works on a thread without a runtime", tags(NeedsThreads) => runtimes::without;
         "10.12 calls time out with the cause while the handle's runtime is idle", needs(LEASES), tags(NeedsThreads) => runtimes::idle;
         "10.11 after its runtime has ended, every call returns that as an error, and locks are lost", tags(NeedsThreads) => runtimes::ended;
+        "10.14 concurrent gets each return their own key" => concurrent::gets;
+        "10.14 concurrent puts each have their own condition and revision" => concurrent::puts;
+        "10.14 a write that fails does not fail concurrent ones", needs(LEASES) => concurrent::failures;
     }
     EachKind {
         "10.1 the deadline bounds one page, not the whole list" => deadline::of_a_page;

@@ -15,6 +15,9 @@ use super::locks::{self, Lockers};
 use super::outage::settled;
 use super::watchers;
 
+/// How many clients have a handle of their own. The others share one, so that their calls share requests.
+const OWN_HANDLES: usize = 2;
+
 /// The settings of one run.
 #[derive(Clone)]
 pub(crate) struct Plan {
@@ -51,8 +54,10 @@ pub(crate) async fn run(
     let lockers = Lockers::start(&plan.open, (plan.calm)(locks::DOMAIN).await?, &load, plan.seed).await?;
 
     let mut clients = JoinSet::new();
+    let shared = (plan.open)("run").await?;
     for (n, open) in std::iter::repeat_n(&plan.open, plan.clients).chain(&plan.pinned).enumerate() {
-        clients.spawn(Client::new(n, open("run").await?, Arc::clone(&load), plan.seed).run());
+        let kv = if (OWN_HANDLES..plan.clients).contains(&n) { shared.clone() } else { open("run").await? };
+        clients.spawn(Client::new(n, kv, Arc::clone(&load), plan.seed).run());
     }
     let done = async {
         let faults = faults(Arc::clone(&load)).await?;
