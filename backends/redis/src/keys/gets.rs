@@ -12,7 +12,7 @@ use crate::record::entry;
 use crate::script::ScriptRequest;
 
 /// The maximum number of gets that share a request.
-pub(crate) const GROUP_KEYS: usize = 32;
+pub(crate) const GROUP_KEYS: usize = 64;
 
 impl Reader for Client {
     async fn get_one(self: &Arc<Self>, key: &Key, read: &Read) -> Result<Fetched> {

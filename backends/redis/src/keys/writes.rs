@@ -20,7 +20,7 @@ use crate::record::entry;
 use crate::script::{Reply, ScriptRequest};
 
 /// The limits of a group. They keep its script short, because the server does nothing else in the meantime.
-const CALLS: usize = 32;
+const CALLS: usize = 64;
 const BYTES: usize = 256 << 10;
 
 /// How many bytes a condition or an operation counts for in a group, which covers a usual key.

@@ -18,7 +18,7 @@ async fn concurrent_calls_share_scripts_by_default() {
     let kv = connect(&server.endpoint, &plain()).await;
     let first = kv.put("first", "").await.unwrap().modified_index;
     let (puts, gets) = batching::requests_of_puts_and_gets(&kv, || scripts(&server)).await;
-    assert_eq!([puts, gets], [9, 9], "one alone, then groups of 32");
+    assert_eq!([puts, gets], [5, 5], "one alone, then groups of 64");
 
     let mut watch = kv.watch_tree("mine").after(first).await.unwrap();
     for number in 0..256 {
