@@ -150,7 +150,9 @@ async fn a_keep_alive_does_not_wait_for_calls() {
     });
     let store = open_at(&[address], &ConsulConfig::default()).await;
     let (key, lease) = (Key::from("k"), LeaseId::Text("0".repeat(36).into()));
-    let mut calls: Vec<_> = (0..40).map(|_| Box::pin(get(&store, &key))).collect();
+    // Stale gets share no request, so they occupy all connections.
+    let stale = with!(Read::default(), consistency = kvdb_core::Consistency::Stale);
+    let mut calls: Vec<_> = (0..40).map(|_| store.get(&key, &stale)).collect();
     for call in &mut calls {
         assert!(futures_util::poll!(call).is_pending());
     }
