@@ -273,10 +273,6 @@ impl Client {
         self.links.lock().iter().any(|link| link.takes_calls())
     }
 
-    pub(crate) fn has_link_for_writes(&self) -> bool {
-        self.links.lock().iter().any(|link| link.takes_calls() && link.takes_writes.load(Relaxed))
-    }
-
     /// Opens a connection to the primary.
     async fn add(self: Arc<Self>) -> Result<Arc<Link>> {
         let link = Arc::new(self.connect_with(&self.lookups, |host| self.connect_to(host)).await?);

@@ -3,10 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvdb_core::backend::Gate;
 use kvdb_core::{Batch, Error, ErrorKind, NativeTxn, Op, Result, Retry};
 use kvdb_net::{Call as Kind, Courier, Grouping, Lane, PutSet, Results, SharedError};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
+use tokio::time::Instant;
 use tokio_postgres::types::Type;
 
 use crate::call::{Blob, Call, ReplyRow, number};
@@ -42,13 +44,18 @@ impl Writer {
     /// # Cancel safety
     /// Dropping the future does not cancel a write that has been sent.
     pub(crate) async fn write(&self, request: Request) -> Result<Vec<ReplyRow>> {
+        let courier = self.0.courier();
+        // A retry this late could not be withdrawn while it waits for a connection, and its timeout would be ambiguous.
+        if !courier.client.is_connected() && Gate::queue_deadline().is_some_and(|deadline| deadline <= Instant::now()) {
+            return Err(courier.cause_of_wait().unwrap_or_else(Gate::not_sent));
+        }
         let size = |op: &Op| if let Op::Put { key, value, .. } = op { key.len() + value.len() } else { 0 };
         let bytes = match &request {
             Request::Commit(batch) => batch.ops.iter().map(size).sum(),
             Request::Call(write) => write.bytes,
         };
         self.0.call(request, bytes).await.map_err(|error| match error.retry() {
-            Retry::Safe if error == ErrorKind::Timeout => self.0.courier().cause_of_wait().unwrap_or(error),
+            Retry::Safe if error == ErrorKind::Timeout => courier.cause_of_wait().unwrap_or(error),
             _ => error,
         })
     }
@@ -83,9 +90,7 @@ impl Courier for WriteCourier {
 
     async fn ready(&self) -> Result<()> {
         drop(self.slots.acquire().await);
-        let connected =
-            if self.client.has_link_for_writes() { Ok(()) } else { self.client.link_for_writes().await.map(drop) };
-        let failure = connected.err().map(SharedError::new);
+        let failure = self.client.link_for_writes().await.err().map(SharedError::new);
         self.unreachable.lock().clone_from(&failure);
         failure.map_or(Ok(()), |failure| Err(failure.error()))
     }
@@ -111,8 +116,8 @@ impl Courier for WriteCourier {
         let of_set = match replies.next().ok_or_else(unexpected)?.map(|rows| split(rows, set.puts.len())) {
             Ok(Some(replies)) => Ok(replies),
             Err(error) if error.retry() == Retry::Ambiguous => Err(error),
-            // Callers retry such errors themselves. A restore of an earlier level can remove only this function, though.
-            Err(error) if error.is_transient() && !is_missing_function(&error) => Err(error),
+            // Callers retry an outage themselves. A restore of an earlier level can remove only this function, though.
+            Err(error) if error == ErrorKind::Unavailable && !is_missing_function(&error) => Err(error),
             // The set has written nothing, perhaps because of one put. Each now gets its own result.
             Ok(None) | Err(_) => async { self.send(self.writes(part(true))?).await }.await,
         };
@@ -133,8 +138,13 @@ impl WriteCourier {
 
     /// Explains why a write was still queued at its deadline, if the handle has no connection.
     fn cause_of_wait(&self) -> Option<Error> {
-        let late_lookup = self.client.lookups.late(1).filter(|_| !self.client.is_connected());
-        late_lookup.map(Error::from).or_else(|| self.unreachable.lock().as_ref().map(SharedError::error))
+        if self.client.is_connected() {
+            return None;
+        }
+        // A permanent error was returned when it happened, and may have been repaired since.
+        let passing =
+            || self.unreachable.lock().as_ref().map(SharedError::error).filter(|error| error.retry() == Retry::Safe);
+        self.client.lookups.late(1).map(Error::from).or_else(passing)
     }
 
     /// Returns a separate call for each request.
