@@ -2,20 +2,21 @@
 //! for all free slots. A *slot* is the capacity to run one job. `run_until` has `concurrency` of them, and `next` has one.
 //!
 //! With NATIVE_TXN, the finishes and claims are sent as one batch. A batch contains whatever accumulated during the
-//! previous request, so no timer is needed to fill it. The caller's future polls the dispatcher, so no jobs are claimed
-//! while that future is not being polled.
+//! previous request, so no timer is needed to fill it. A busy dispatcher with many slots keeps two batches in flight, so that its work
+//! overlaps with the server's. The caller's future polls the dispatcher, so no jobs are claimed while that future is not being polled.
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 
 use futures_util::future::{OptionFuture, join};
+use futures_util::stream::{FuturesOrdered, StreamExt as _};
 use kvdb_core::backend::Backoff;
 use kvdb_core::{Error, ErrorKind, Kvdb as _, Result};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::candidates::Candidates;
-use super::claim::{ClaimOutcome, claim_and_finish};
+use super::claim::{ClaimOutcome, Replies, claim_and_finish};
 use super::finder::WaitHints;
 use super::layout::Candidate;
 use super::waiter::{Heartbeat, Waiter};
@@ -31,6 +32,33 @@ const MOST_SINGLE_CLAIMS: usize = 16;
 
 /// The most claims in the first batch, which is sent before any job sizes are known.
 const FIRST_CLAIMS: usize = 8;
+
+/// With fewer slots, two small batches cost the server more than their overlap gains.
+const FEWEST_SLOTS_TO_OVERLAP: usize = 16;
+
+/// A batch that has been answered.
+struct Answered {
+    finishes: Vec<Arc<Job>>,
+    claims: usize,
+    replies: Replies,
+}
+
+impl Answered {
+    /// Returns how many slots the batch has occupied.
+    fn size(&self) -> usize {
+        self.finishes.len().max(self.claims)
+    }
+
+    fn has_failed(&self) -> bool {
+        self.replies.finishes.iter().any(Result::is_err) || self.replies.claims.iter().any(Result::is_err)
+    }
+}
+
+async fn exchange(queue: &Queue, finishes: Vec<Arc<Job>>, candidates: Vec<Candidate>) -> Answered {
+    let claims = candidates.len();
+    let replies = claim_and_finish(queue, candidates, finishes.iter().map(|job| job.finish_step()).collect()).await;
+    Answered { finishes, claims, replies }
+}
 
 /// How the work of a slot has ended.
 pub(super) enum SlotEnd {
@@ -112,9 +140,7 @@ impl<'a> Dispatcher<'a> {
         let mut claim_backoff = Backoff::new();
         let mut finish_backoff = Backoff::new();
         loop {
-            while let Ok(end) = self.ends.try_recv() {
-                self.note_end(end);
-            }
+            self.collect_ends();
             self.paused_until.take_if(|until| *until <= Instant::now());
             let is_stopping = self.supervisor.is_stopping();
             let is_paused = self.paused_until.is_some() || self.is_retrying_finish;
@@ -174,6 +200,12 @@ impl<'a> Dispatcher<'a> {
         Ok(())
     }
 
+    fn collect_ends(&mut self) {
+        while let Ok(end) = self.ends.try_recv() {
+            self.note_end(end);
+        }
+    }
+
     fn note_end(&mut self, end: SlotEnd) {
         self.running -= 1;
         if let SlotEnd::Done(job) = end {
@@ -193,7 +225,7 @@ impl<'a> Dispatcher<'a> {
     }
 
     async fn finish(&mut self) -> Result<()> {
-        let finishes = self.take_finishes();
+        let finishes = self.take_finishes(MOST_IN_BATCH);
         self.send(finishes, Vec::new()).await
     }
 
@@ -215,7 +247,10 @@ impl<'a> Dispatcher<'a> {
         if self.supervisor.is_stopping() {
             return Ok(());
         }
-        let finishes = if sends_batches { self.take_finishes() } else { Vec::new() };
+        if sends_batches && self.slots >= FEWEST_SLOTS_TO_OVERLAP && matches!(self.position, Position::Busy) {
+            return self.overlap_batches().await;
+        }
+        let finishes = if sends_batches { self.take_finishes(MOST_IN_BATCH) } else { Vec::new() };
         let free = self.slots.saturating_sub(self.running + self.done.len());
         let most = if sends_batches { self.most_in_batch() } else { MOST_SINGLE_CLAIMS };
         let candidates = self.candidates.take(free.min(self.most_claims).min(most).min(self.batch_limit), &finishes);
@@ -230,6 +265,48 @@ impl<'a> Dispatcher<'a> {
         Ok(())
     }
 
+    /// Sends batches for half of the slots each, two at a time, until the known candidates run out. No batch is in flight afterwards,
+    /// because a search would list its jobs as waiting.
+    async fn overlap_batches(&mut self) -> Result<()> {
+        let most = self.slots.div_ceil(2).min(self.most_in_batch());
+        let mut in_flight = FuturesOrdered::new();
+        let mut occupied = 0;
+        loop {
+            self.collect_ends();
+            let may_send = in_flight.len() < 2 && !self.supervisor.is_stopping();
+            if may_send && !self.candidates.is_empty() && self.running + occupied < self.slots {
+                let finishes = self.take_finishes(most);
+                let free = self.slots.saturating_sub(self.running + self.done.len() + occupied);
+                let candidates =
+                    self.candidates.take(free.min(self.most_claims).min(most).min(self.batch_limit), &finishes);
+                occupied += finishes.len().max(candidates.len());
+                in_flight.push_back(exchange(self.queue, finishes, candidates));
+                continue;
+            }
+            let answered = tokio::select! {
+                biased;
+                answered = in_flight.next() => answered,
+                Some(end) = self.ends.recv(), if may_send => {
+                    self.note_end(end);
+                    continue;
+                }
+            };
+            let Some(answered) = answered else { return Ok(()) };
+            if answered.has_failed() {
+                // Settling a failure can take a TTL, so the other batch goes first.
+                let other = match in_flight.next().await {
+                    Some(other) => self.settle(other).await,
+                    None => Ok(()),
+                };
+                return self.settle(answered).await.and(other);
+            }
+            occupied -= answered.size();
+            self.settle(answered).await?;
+            // This drops stale candidates.
+            self.candidates.needs_search();
+        }
+    }
+
     fn most_in_batch(&self) -> usize {
         let limits = self.queue.kv.limits();
         (limits.batch_ops * MOST_IN_BATCH / 128).min(limits.leases_per_batch).clamp(1, MOST_IN_BATCH)
@@ -240,9 +317,9 @@ impl<'a> Dispatcher<'a> {
         self.queue.kv.limits().batch_bytes / 2
     }
 
-    /// Removes the jobs that fit into one batch from `done`.
-    fn take_finishes(&mut self) -> Vec<Arc<Job>> {
-        let most = if self.queue.batch_store().is_some() { self.most_in_batch() } else { MOST_IN_BATCH };
+    /// Removes the jobs that fit into one batch from `done`, but no more than `most`.
+    fn take_finishes(&mut self, most: usize) -> Vec<Arc<Job>> {
+        let most = if self.queue.batch_store().is_some() { self.most_in_batch().min(most) } else { most };
         let most_bytes = self.most_bytes();
         let mut bytes = 0;
         // `done` can contain both a lost attempt and the next attempt of one job, but a transaction may write each key
@@ -256,12 +333,16 @@ impl<'a> Dispatcher<'a> {
         self.done.drain(..count).collect()
     }
 
-    /// Sends a batch, and starts the jobs that it has claimed. If several parts have failed, returns one of their errors.
     async fn send(&mut self, finishes: Vec<Arc<Job>>, candidates: Vec<Candidate>) -> Result<()> {
-        let size = finishes.len().max(candidates.len());
-        let is_alone = finishes.len() + candidates.len() == 1;
-        let steps = finishes.iter().map(|job| job.finish_step()).collect();
-        let replies = claim_and_finish(self.queue, candidates, steps).await;
+        let answered = exchange(self.queue, finishes, candidates).await;
+        self.settle(answered).await
+    }
+
+    /// Starts the jobs that a batch has claimed. If several parts have failed, returns one of their errors.
+    async fn settle(&mut self, answered: Answered) -> Result<()> {
+        let size = answered.size();
+        let Answered { finishes, claims, replies } = answered;
+        let is_alone = finishes.len() + claims == 1;
         let mut failure = None;
         let queued = self.done.len();
         for (job, reply) in finishes.into_iter().zip(replies.finishes) {

@@ -199,7 +199,7 @@ fn a_lone_worker_keeps_the_order() {
 
 #[test]
 fn a_job_is_claimed_only_for_a_free_slot() {
-    // It takes several batches to fill 21 slots.
+    // With 21 slots, two batches are in flight.
     for slots in [5, 21] {
         on_every_profile(async |sim, [kv, _]| {
             fill(&kv, 20 * slots).await?;
