@@ -151,6 +151,16 @@ const CAUSES: &[(&[&str], &str)] = &[
          request runs in its own task and yields once, which wakes a second thread. Both steps protect the budget of connections.",
     ),
     (
+        &["PostgreSQL get, 1 task"],
+        "**A lone get on PostgreSQL.** A get calls a function that also reads the newest durable revision, and checks that the store is\n\
+         complete. That takes three queries, and nearly three times the server's CPU time for a plain select.",
+    ),
+    (
+        &["Redis get, 64 tasks", "Redis put, 64 tasks", "Redis lock and release, 64 tasks"],
+        "**Concurrent calls on Redis.** Gets are bound by the client, where each call still has its own timers and allocations. Puts are bound\n\
+         by the script, which appends a log entry for each of them. A lock and its release are two transactions that the script interprets.",
+    ),
+    (
         &["redb get with `cached_rows=0`, 1 task"],
         "**A file's get that misses the cache.** kvdb makes two lookups where raw redb makes one. kvdb finds the key's revision\n\
          in its index in memory, and then reads that revision from redb.",

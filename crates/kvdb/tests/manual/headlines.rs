@@ -41,6 +41,12 @@ fn the_readme_has_the_measured_ratios() {
             "etcd: puts with `batch=true`, 128 tasks",
             &measured("etcd put with `batch=true`, 128 tasks", "put by etcd-client"),
         ],
+        [
+            "ZooKeeper: gets, 64 tasks",
+            &measured("ZooKeeper get, 64 tasks", "pipelined sync and getData by zookeeper-client"),
+        ],
+        ["etcd: gets, 64 tasks", &measured("etcd get, 64 tasks", "get by etcd-client")],
+        ["PostgreSQL: puts, 64 tasks", &measured("PostgreSQL put, 64 tasks", "prepared upserts on 10 connections")],
         ["etcd: puts, 128 tasks", &measured("etcd put, 128 tasks", "put by etcd-client")],
         ["PostgreSQL: draining a queue", &drained("graphile-worker")],
         ["Redis: draining a queue", &drained("BullMQ")],
