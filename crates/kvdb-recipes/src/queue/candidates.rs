@@ -63,6 +63,8 @@ struct Runs {
     misses: usize,
     /// How many claims in a row have won.
     wins: usize,
+    /// Whether a job of the last search was lost. A batch that was in flight by then is no further miss.
+    has_missed: bool,
     contention: Option<Contention>,
 }
 
@@ -151,6 +153,7 @@ impl Runs {
     fn request(&mut self, queue: &Queue, has_watch_lock: bool) -> JobRequest {
         self.contention.take_if(|contention| contention.at.elapsed() >= SPREAD_LASTS);
         let taken = std::mem::take(&mut self.taken);
+        self.has_missed = false;
         let ids = if self.contention.is_some() { FEWEST_IDS } else { (2 * taken).clamp(FEWEST_IDS, MOST_IDS) };
         JobRequest {
             number: queue.shared.finder.count_requests(taken as u64),
@@ -173,6 +176,9 @@ impl Runs {
         let is_gone = claims.iter().any(|claim| matches!(claim, Ok(ClaimOutcome::Gone)));
         if !is_taken && !is_gone {
             self.misses = if claims.is_empty() { self.misses } else { 0 };
+            return;
+        }
+        if std::mem::replace(&mut self.has_missed, true) {
             return;
         }
         self.misses += 1;
