@@ -114,7 +114,7 @@ fn method(page: &mut String, run: &Run) -> fmt::Result {
     writeln!(
         page,
         "{METHOD}\n\
-         These are the results of kvdb {version}. The command below writes this page, the plots and [the manual's rates][rates].\n\
+         The newest rows are from kvdb {version}. The command below writes this page, the plots and [the manual's rates][rates].\n\
          If you add the names of rows, it measures only those and keeps all other figures. Afterwards, copy the headlines into the\n\
          repository's README; a test compares them.\n\n\
          ```sh\ncargo run --release -p kvdb-bench -- --report docs --pairs {rounds}\n```\n\n\
@@ -151,9 +151,9 @@ const CAUSES: &[(&[&str], &str)] = &[
          request runs in its own task and yields once, which wakes a second thread. Both steps protect the budget of connections.",
     ),
     (
-        &["PostgreSQL get, 1 task"],
-        "**A lone get on PostgreSQL.** A get calls a function that also reads the newest durable revision, and checks that the store is\n\
-         complete. That takes three queries, and nearly three times the server's CPU time for a plain select.",
+        &["PostgreSQL get, 1 task", "PostgreSQL get, 64 tasks"],
+        "**Gets on PostgreSQL.** A get calls a function that also reads the newest durable revision, and checks that the store is\n\
+         complete. That takes three queries instead of one. Concurrent gets share them, but each still searches the log for its key.",
     ),
     (
         &["Redis get, 64 tasks", "Redis put, 64 tasks", "Redis lock and release, 64 tasks"],
