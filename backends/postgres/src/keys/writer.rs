@@ -45,7 +45,7 @@ impl Writer {
     /// Dropping the future does not cancel a write that has been sent.
     pub(crate) async fn write(&self, request: Request) -> Result<Vec<ReplyRow>> {
         let courier = self.0.courier();
-        // A retry this late could not be withdrawn while it waits for a connection, and its timeout would be ambiguous.
+        // The lane has no timer for a retry that begins after its queue deadline. Waiting for a connection would end as ambiguous.
         if !courier.client.is_connected() && Gate::queue_deadline().is_some_and(|deadline| deadline <= Instant::now()) {
             return Err(courier.cause_of_wait().unwrap_or_else(Gate::not_sent));
         }
