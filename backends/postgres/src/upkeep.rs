@@ -23,8 +23,8 @@ const TICK: Duration = Duration::from_millis(250);
 const ASK: Duration = Duration::from_millis(800);
 /// How often the client on duty trims the history.
 const HISTORY: Duration = Duration::from_secs(1);
-/// `kvdb_trim` stops after this long even if it has more to delete.
-const LONGEST_TRIM: Duration = Duration::from_millis(100);
+/// `kvdb_trim` stops after 100 ms even if it has more to delete. A call that has kept the server busy for this long has probably left a backlog.
+const LONG_TRIM: Duration = Duration::from_millis(80);
 /// How often to check for dead rows that vacuum cannot remove, and how many of them trigger a rewrite.
 const SHRINK: Duration = Duration::from_secs(10);
 const DEAD: i64 = 50_000;
@@ -107,6 +107,8 @@ impl Upkeep {
         }
         // When this client last had a watch, or `None` if it is not listening for notifications.
         let mut listening: Option<Instant> = None;
+        let mut round_trip = Duration::ZERO;
+        let mut has_backlog = false;
         while link.takes_calls() {
             let watches = client.signal.has_watches();
             // A pooler may deliver no notifications, and a subscription sends none.
@@ -124,7 +126,8 @@ impl Upkeep {
             }
             tokio::select! {
                 () = client.signal.registered(), if may_listen && listening.is_none() => continue,
-                () = sleep(tick) => {}
+                // Deleting a revision takes about half as long as a grouped put, so pauses would let the history grow.
+                () = sleep(if std::mem::take(&mut has_backlog) { Duration::ZERO } else { tick }) => {}
             }
             if client.store.subscription.is_passive() {
                 if is_due(&mut self.asked, ASK) && !client.store.subscription.detect(link).await? {
@@ -143,7 +146,9 @@ impl Upkeep {
             }
             let pause = if self.on_duty { TICK } else { ASK.mul_f64(rand::random_range(0.8..1.2)) };
             if is_due(&mut self.asked, pause) {
+                let began = Instant::now();
                 let rows = link.call(Call::new("on_duty").number(self.client)).await?;
+                round_trip = began.elapsed();
                 self.on_duty = rows.first().and_then(|row| row.number) == Some(1);
                 if self.on_duty {
                     expire_leases(link).await?;
@@ -151,8 +156,7 @@ impl Upkeep {
             }
             if self.on_duty && is_due(&mut self.history, HISTORY) {
                 trim(client, link).await?;
-                // Grouped puts add history faster than one call a second can delete it, so continue at the next tick.
-                self.history.take_if(|began| began.elapsed() >= LONGEST_TRIM);
+                has_backlog = self.history.take_if(|began| began.elapsed() >= round_trip + LONG_TRIM).is_some();
             }
             if self.on_duty && client.config.rewrite_tables && is_due(&mut self.shrunk, SHRINK) {
                 // This fails if another client reads the table for too long. The next attempt is soon enough.
