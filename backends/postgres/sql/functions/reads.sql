@@ -102,12 +102,20 @@ BEGIN
                 UNION
                 SELECT key FROM log WHERE revision > upto AND state <> 0 AND (key >= first AND key < until) IS TRUE
             ) AS names CROSS JOIN LATERAL (
-                SELECT key, state FROM log WHERE (log.key, log.revision) <= (names.key, upto)
+                SELECT key, state FROM log WHERE log.key >= names.key AND (log.key, log.revision) <= (names.key, upto)
                 ORDER BY log.key DESC, log.revision DESC LIMIT 1
             ) AS was WHERE was.key = names.key AND was.state = 0
         ) ELSE (SELECT count(*) FROM head WHERE key >= first AND key < until) END;
     END IF;
-    IF most > 0 THEN
+    -- Names need no search in `log` if the range hasn't changed since the revision.
+    IF flags & 16 <> 0 AND NOT in_reverse THEN
+        RETURN QUERY SELECT 1, 2, NULL::bigint, key, NULL::bytea, NULL::bigint, NULL::bigint, NULL::bigint, NULL::bigint, NULL::bigint
+            FROM head WHERE key >= first AND key < until
+                AND NOT EXISTS (SELECT FROM log WHERE revision > upto AND (log.key >= first AND log.key < until) IS TRUE)
+            ORDER BY key LIMIT most;
+        GET DIAGNOSTICS n = ROW_COUNT;
+    END IF;
+    IF most > 0 AND n = 0 THEN
         IF in_reverse THEN
             OPEN found_rows FOR
                 WITH gone AS MATERIALIZED (
@@ -118,7 +126,7 @@ BEGIN
                     (SELECT key FROM head WHERE key >= first AND key < until ORDER BY key DESC)
                     UNION ALL (SELECT key FROM gone ORDER BY key DESC) ORDER BY key DESC
                 ) AS names CROSS JOIN LATERAL (
-                    SELECT * FROM log WHERE (log.key, log.revision) <= (names.key, upto)
+                    SELECT * FROM log WHERE log.key >= names.key AND (log.key, log.revision) <= (names.key, upto)
                     ORDER BY log.key DESC, log.revision DESC LIMIT 1
                 ) AS was WHERE was.key = names.key AND was.state = 0 ORDER BY names.key DESC LIMIT most;
         ELSE
@@ -131,7 +139,7 @@ BEGIN
                     (SELECT key FROM head WHERE key >= first AND key < until ORDER BY key)
                     UNION ALL (SELECT key FROM gone ORDER BY key) ORDER BY key
                 ) AS names CROSS JOIN LATERAL (
-                    SELECT * FROM log WHERE (log.key, log.revision) <= (names.key, upto)
+                    SELECT * FROM log WHERE log.key >= names.key AND (log.key, log.revision) <= (names.key, upto)
                     ORDER BY log.key DESC, log.revision DESC LIMIT 1
                 ) AS was WHERE was.key = names.key AND was.state = 0 ORDER BY names.key LIMIT most;
         END IF;

@@ -272,10 +272,7 @@ fn on_range(kind: i32, range: &KeyRange) -> Step {
 
 fn list(range: &KeyRange, scan: &Scan) -> Step {
     let kind = if scan.reverse { LIST_REVERSE } else { LIST };
-    // The filter compares the entries' revisions.
-    let needs_revisions = !scan.keys_only || ByAge::of(scan).is_some();
-    let flags = flags(scan) | if needs_revisions { 0 } else { WITHOUT_REVISIONS };
-    Step { number: limit(scan), flags, ..on_range(kind, range) }
+    Step { number: limit(scan), flags: flags(scan), ..on_range(kind, range) }
 }
 
 pub(crate) fn limit(scan: &Scan) -> Option<i64> {
@@ -283,7 +280,13 @@ pub(crate) fn limit(scan: &Scan) -> Option<i64> {
 }
 
 pub(crate) fn flags(scan: &Scan) -> i32 {
-    (if scan.keys_only { NAMES } else { 0 }) | (if scan.total || scan.count_only { COUNT } else { 0 })
+    let contents = match (scan.keys_only, ByAge::of(scan)) {
+        (false, _) => 0,
+        // The filter compares the entries' revisions.
+        (true, Some(_)) => NAMES,
+        (true, None) => NAMES | WITHOUT_REVISIONS,
+    };
+    contents | if scan.total || scan.count_only { COUNT } else { 0 }
 }
 
 fn index(length: usize) -> i32 {
