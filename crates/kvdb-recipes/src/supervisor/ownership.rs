@@ -112,6 +112,10 @@ impl Tenure {
         until(&self.orders, Order::Drain).await;
     }
 
+    pub(crate) async fn lost(&self) {
+        until(&self.orders, Order::Drop).await;
+    }
+
     pub(crate) fn is_leaving(&self) -> bool {
         self.valid_until().is_none() || *self.orders.borrow() != Order::Keep
     }
@@ -150,6 +154,19 @@ macro_rules! has_tenure {
             /// You can drop the future and call `leaving` again without missing the signal.
             pub async fn leaving(&self) {
                 self.tenure.leaving().await;
+            }
+
+            /// Resolves when ownership has been lost or released.
+            ///
+            /// Your work is cancelled at that moment, so use this in a task or thread that the work has started.
+            pub async fn lost(&self) {
+                self.tenure.lost().await;
+            }
+
+            /// Returns whether ownership has been lost or released.
+            #[must_use]
+            pub fn is_lost(&self) -> bool {
+                self.tenure.valid_until().is_none()
             }
 
             /// Returns whether your work should stop.
