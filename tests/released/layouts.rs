@@ -10,14 +10,15 @@ use futures_util::TryStreamExt;
 use kvdb::backend::{Backend, Batch, KeyRange, Op, Page, Scan};
 use kvdb::prelude::*;
 use kvdb::recipes::{
-    Election, JobState, LockInspector, Mirror, MirrorStage, Once, OnceOutcome, Queue, RunningJob, RwLock, Semaphore,
-    Shard, Shards,
+    Election, JobState, LockInspector, Mirror, MirrorStage, Once, OnceOutcome, Priority, Queue, RunningJob, RwLock,
+    Semaphore, Shard, Shards,
 };
 use kvdb_memory::{MemoryBackend, MemoryConfig};
 use serde::{Deserialize, Serialize};
 
-/// The releases that have a fixture, oldest first.
-const RELEASES: [&str; 9] = ["0.1.0-439cbd7", "0.1.1", "0.1.2", "0.1.3", "0.1.4", "0.1.5", "0.1.6", "0.1.7", "0.2.0"];
+/// The releases that have a fixture, oldest first. The last one has the layouts that are written now.
+const RELEASES: [&str; 10] =
+    ["0.1.0-439cbd7", "0.1.1", "0.1.2", "0.1.3", "0.1.4", "0.1.5", "0.1.6", "0.1.7", "0.2.0", "job-options"];
 
 /// A key as the backend has it.
 #[derive(Debug, Serialize, Deserialize)]
@@ -142,7 +143,7 @@ async fn write_election() -> Result<Vec<Row>> {
 
 async fn write_queue() -> Result<Vec<Row>> {
     let store = Store::new();
-    let queue = Queue::new(&store.kv, "mail").tries(1);
+    let queue = Queue::new(&store.kv, "mail").tries(1).id("worker");
     for value in ["dead", "claimed", "waiting"] {
         queue.put(value).await?;
     }
@@ -208,6 +209,23 @@ async fn write_parked_jobs() -> Result<Vec<Row>> {
     };
     queue.run_until(snoozed, work).await?;
     given_back.give_back().await?;
+    Ok(store.rows().await)
+}
+
+async fn write_job_options() -> Result<Vec<Row>> {
+    let store = Store::new();
+    kvdb_core::internal::set_clock(&store.kv, fixed_time);
+    let queue = Queue::new(&store.kv, "mail").id("worker");
+    let kept = queue.keep_finished(HOUR);
+    kept.with_key("finished").put("job").await?;
+    queue.next().await?.finish_with_value(&7).await?;
+    let cancelled = kept.with_key("cancelled").put("job").await?;
+    let _running = queue.next().await?;
+    queue.cancel_running(&cancelled).await?;
+    queue.priority(Priority::Low).put("low").await?;
+    queue.with_key("waiting").put("normal").await?;
+    queue.make_due(&queue.priority(Priority::High).after(HOUR).put("high").await?).await?;
+    queue.pause().await?;
     Ok(store.rows().await)
 }
 
@@ -340,6 +358,7 @@ async fn written() -> Result<Layouts> {
         ("shards".into(), Box::pin(write_shards()).await?),
         ("second member".into(), Box::pin(write_second_member()).await?),
         ("parked jobs".into(), Box::pin(write_parked_jobs()).await?),
+        ("job options".into(), Box::pin(write_job_options()).await?),
         ("periodic job".into(), Box::pin(write_periodic_job()).await?),
         ("new schedule".into(), Box::pin(write_new_schedule()).await?),
         ("scheduled run".into(), Box::pin(run_first_tick(&Box::pin(write_new_schedule()).await?)).await?),
@@ -449,6 +468,36 @@ async fn released_parked_jobs_are_delivered_with_their_attempts() -> Result<()> 
             job.finish().await?;
         }
         assert_eq!(store.kv.count("mail").await?, 0);
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn released_job_options_hold() -> Result<()> {
+    for rows in of_each_release("job options") {
+        let store = Store::load(&rows).await?;
+        kvdb_core::internal::set_clock(&store.kv, || fixed_time() + HOUR / 2);
+        let queue = Queue::new(&store.kv, "mail");
+        assert_eq!(queue.job_by_key("finished").await?.unwrap().result_value()?, Some(7));
+        assert_eq!(queue.job_by_key("cancelled").await?.unwrap().state, JobState::Cancelled);
+        queue.with_key("waiting").put("duplicate").await?;
+        assert!(queue.is_paused().await?);
+        queue.resume().await?;
+        for value in ["high", "normal", "low"] {
+            let job = soon(queue.next()).await?;
+            assert_eq!(job.value, value);
+            job.finish().await?;
+        }
+        assert!(queue.is_empty().await?);
+
+        let store = Store::load(&store.rows().await).await?;
+        let queue = Queue::new(&store.kv, "mail");
+        let are_swept = async {
+            while store.kv.count("mail").await.unwrap() > 0 {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+        };
+        soon(queue.run_until(are_swept, |_| std::future::pending::<Result<()>>())).await?;
     }
     Ok(())
 }

@@ -42,6 +42,7 @@ const SCENARIOS: &[(&str, Scenario)] = &[
     ("a failed job waits for its next attempt, which the other makes", scenarios::retrying_job),
     ("a join soon after that of the other's member is delayed", scenarios::delayed_join),
     ("workers of both share a queue with delayed and failing jobs", scenarios::mixed_workers),
+    ("a job with options waits until the released workers have gone", scenarios::job_with_options),
     ("a parked job that was delayed is counted, cancelled and run by the other", scenarios::delayed_job),
     ("a parked job that has failed is counted, cancelled and run by the other", scenarios::failed_job),
     ("a parked job that was snoozed is counted, cancelled and run by the other", scenarios::snoozed_job),

@@ -347,6 +347,22 @@ pub(crate) fn mixed_workers(a: Client, b: Client) {
     new.says("count done/distant", "0");
 }
 
+/// The peer compiles against both versions, so it stores these jobs by their keys.
+pub(crate) fn job_with_options(a: Client, b: Client) {
+    let (old, new) = if matches!(a.version, Version::Released) { (a, b) } else { (b, a) };
+    let id = "0000000000000001-00000000";
+    for id in [format!("high-{id}"), format!("{id}-t60"), format!("low-{id}-k{:024}", 0)] {
+        new.does(&format!("put queue/jobs/{id} options"));
+    }
+    old.does("work");
+    old.does("add-job plain");
+    old.eventually_says("count done/plain", "1");
+    new.says("jobs", "3");
+    drop(old);
+    new.does("work");
+    new.eventually_says("count done/options", "3");
+}
+
 /// `a` stores `jobs_scheduled/ID`.
 pub(crate) fn delayed_job(a: Client, b: Client) {
     let id = a.ask("add-job-in 3600 distant");

@@ -27,7 +27,7 @@ pub use membership::{Member, MemberRecord, Membership, MembershipWatch};
 pub use once::{Once, OnceOutcome, OnceRecord, OnceTurn};
 pub use persistent_lease::{OnConflict, PersistentLease, PersistentLeaseOptions, PersistentState, PersistentStates};
 pub use prefix_state::{PrefixState, PrefixWatch, watch_prefix, watch_text_prefix};
-pub use queue::{DeadJob, Delayed, Job, JobInfo, JobState, Queue, QueueStats, RunningJob};
+pub use queue::{DeadJob, Delayed, Job, JobInfo, JobState, NewJob, Priority, Queue, QueueStats, RunningJob};
 pub use rw_lock::RwLock;
 pub use semaphore::Semaphore;
 pub use shards::{Shard, ShardOwner, ShardOwners, Shards, shard_of};

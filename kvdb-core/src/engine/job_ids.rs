@@ -1,5 +1,5 @@
 //! Generates job ids for queues. An id is the job's due time in microseconds followed by 32 more bits. Both parts are
-//! hexadecimal, so ids sort by due time.
+//! hexadecimal, so ids sort by due time. A queue can add a priority before them, and further options after them.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -60,8 +60,15 @@ pub fn is_hex(text: &str) -> bool {
 
 /// Returns whether `name` has the format of the ids that kvdb generates.
 pub fn is_job_id(name: &str) -> bool {
-    name.split_once('-')
-        .is_some_and(|(time, serial)| time.len() == 16 && serial.len() == 8 && is_hex(time) && is_hex(serial))
+    let name = name.strip_prefix("high-").or_else(|| name.strip_prefix("low-")).unwrap_or(name);
+    let Some((time, rest)) = name.split_at_checked(16) else { return false };
+    let Some((serial, options)) = rest.strip_prefix('-').and_then(|rest| rest.split_at_checked(8)) else {
+        return false;
+    };
+    let is_option =
+        |field: &str| field.strip_prefix(['t', 'k']).is_some_and(|value| !value.is_empty() && is_hex(value));
+    let are_options = options.is_empty() || options.strip_prefix('-').is_some_and(|all| all.split('-').all(is_option));
+    are_options && is_hex(time) && is_hex(serial)
 }
 
 /// Returns whether `key` is a worker's claim on a job, in any queue.

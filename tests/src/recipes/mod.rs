@@ -3,6 +3,7 @@
 mod election;
 mod election_watch;
 mod foreign_keys;
+mod job_life;
 mod kept_lease;
 mod lifecycle;
 mod lock_manager;
@@ -73,6 +74,14 @@ tests! {
         "13.38 a retrying or scheduled job is made due with its attempts", needs(LEASES) => queue_operator::makes_due;
         "13.37 a job can be cancelled unless it runs", needs(LEASES) => queue_workers::cancels;
         "13.34 a failed job goes behind the due ones, and a snooze is no attempt", needs(LEASES) => queue_workers::retries;
+        "13.42 a key has one job, and every ending frees it", needs(LEASES) => job_life::one_job_for_a_key;
+        "13.42 a duplicate in a transaction leaves the other writes", needs(LEASES) => job_life::key_in_a_transaction;
+        "13.42 13.43 a bad key or result is refused, and loses nothing", needs(LEASES) => job_life::bad_input;
+        "13.43 every ending is awaited, and leaves its record", needs(LEASES) => job_life::records;
+        "13.43 a worker deletes the records whose period is over", needs(LEASES) => job_life::records_expire;
+        "13.44 a running job is cancelled, and frees its slot", needs(LEASES) => job_life::cancels_a_running_job;
+        "13.45 a pause lets jobs finish, and none start", needs(LEASES) => job_life::pauses;
+        "13.46 jobs run by priority, also after a retry or a delay", needs(LEASES) => job_life::priorities;
         "13.29 work that fails or panics is reported and retried", needs(LEASES) => lifecycle::retries;
         "13.31 a refusal that passes does not repeat finished work", needs(LEASES) => lifecycle::records_after_a_refusal;
     }

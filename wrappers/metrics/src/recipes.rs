@@ -9,7 +9,7 @@ use metrics::{Label, counter, gauge, histogram};
 use crate::counted;
 
 const ONCE_OUTCOMES: &[&str] = &["finished", "failed", "lost"];
-const QUEUE_OUTCOMES: &[&str] = &["finished", "failed", "lost", "dead", "given_back", "snoozed"];
+const QUEUE_OUTCOMES: &[&str] = &["finished", "failed", "lost", "dead", "given_back", "snoozed", "cancelled"];
 
 #[derive(Debug)]
 pub(crate) struct RecipeMetrics {

@@ -1,4 +1,4 @@
-//! Methods that let an operator count, list, cancel and revive jobs without a running worker.
+//! Methods that let an operator count, list and revive jobs without a running worker.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
@@ -7,7 +7,7 @@ use kvdb_core::for_recipes::{is_job_id, with};
 use kvdb_core::{Bytes, Error, ErrorKind, Handle, KvPair, Kvdb as _, KvdbExt as _, ListOptions, Result, Target};
 
 use super::Queue;
-use super::layout::{Claim, Directory, JobKeys, JobState, LastFailure, queue_of};
+use super::layout::{Claim, Directory, JobKeys, JobState, KeyEntry, LastFailure, queue_of};
 use super::listing::{self, Claims, JobInfo};
 
 /// With more dead jobs than this, listing their reasons is faster than reading each one.
@@ -36,6 +36,8 @@ pub struct QueueStats {
     ///
     /// If a job was revived or given back, or if its worker has died, its wait is measured from when it was first due.
     pub oldest_due: Option<SystemTime>,
+    /// Whether the queue is [paused](Queue::pause).
+    pub is_paused: bool,
 }
 
 /// A job that was dead-lettered.
@@ -83,7 +85,7 @@ impl Queue {
         let layout = self.layout();
         let now = self.now();
         let dead = layout.all_of(Directory::Dead);
-        let (claims, dead) = tokio::try_join!(Claims::read(self), dead.count(&self.kv))?;
+        let (claims, dead, is_paused) = tokio::try_join!(Claims::read(self), dead.count(&self.kv), self.is_paused())?;
         let mut jobs = 0_u64;
         let mut in_backoff = 0;
         let mut scheduled = 0;
@@ -100,12 +102,12 @@ impl Queue {
         let retrying = claims.ids(Claim::Failed).count() as u64 + in_backoff;
         let waiting = jobs.saturating_sub(scheduled + claimed);
         let oldest_due = oldest_due.filter(|_| waiting > 0);
-        Ok(QueueStats { waiting, claimed, retrying, scheduled, dead, oldest_due })
+        Ok(QueueStats { waiting, claimed, retrying, scheduled, dead, oldest_due, is_paused })
     }
 
     /// Returns the first `limit` jobs that are in the given state.
     ///
-    /// Jobs are sorted by when they are due, except for dead jobs, which are sorted by id.
+    /// Jobs are sorted by when they are due, and waiting jobs by their priority first. Jobs that have ended are sorted by id.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -136,12 +138,23 @@ impl Queue {
 
     /// Looks up a job by its id.
     ///
-    /// Returns `None` if the job has finished, was removed, or never existed.
+    /// All of the job's keys are read at once, so a job is never missed while it changes state. Returns `None` if the job has
+    /// ended without [a record](Self::keep_finished), or never existed.
     ///
     /// # Errors
     /// Returns one of the [common errors](kvdb_core::Kvdb#errors) if a read fails.
     pub async fn job(&self, id: &str) -> Result<Option<JobInfo>> {
-        listing::one_job(self, id).await
+        Ok(listing::describe(self, id, &JobKeys::read(&self.kv, self.layout(), id).await?))
+    }
+
+    /// Like [`Queue::job`], but looks up the job that has this [key](Self::with_key).
+    ///
+    /// # Errors
+    /// Returns `InvalidArgument` or `TooLarge` if no job can have this key. See also the [common errors](kvdb_core::Kvdb#errors).
+    pub async fn job_by_key(&self, key: &str) -> Result<Option<JobInfo>> {
+        let entry = self.kv.get(&self.key_entry(key)?).await?;
+        let Some(KeyEntry { id, .. }) = entry.as_ref().and_then(KeyEntry::read) else { return Ok(None) };
+        self.job(id).await
     }
 
     /// Makes a retrying or scheduled job due now.
@@ -170,7 +183,7 @@ impl Queue {
         }
     }
 
-    /// Returns the sorted names of all queues that contain jobs, including dead jobs.
+    /// Returns the sorted names of all queues that are paused or contain jobs, including dead jobs and records.
     ///
     /// This function reads the name of every key in the domain.
     ///
@@ -183,30 +196,6 @@ impl Queue {
             names.extend(page.names.iter().filter_map(|key| queue_of(key)).map(str::to_owned));
         }
         Ok(names.into_iter().collect())
-    }
-
-    /// Removes a job that is waiting for a worker, for its scheduled time, or for its next attempt.
-    ///
-    /// Returns `false` if the job is currently running, has already finished, or has been dead-lettered.
-    ///
-    /// If a worker dies, drops its job, or calls [`Job::fail`](super::Job::fail), the job still counts as running for
-    /// one TTL, because it looks the same in the store as a running job.
-    ///
-    /// # Errors
-    /// Returns one of the [common errors](kvdb_core::Kvdb#errors) if a read or the transaction fails. If the outcome is
-    /// unknown, call `cancel` again. In that case, `false` can also mean that the first call removed the job.
-    pub async fn cancel(&self, id: &str) -> Result<bool> {
-        let layout = self.layout();
-        loop {
-            let job = JobKeys::read(&self.kv, layout, id).await?;
-            match job.state(layout, self.now()) {
-                Some(JobState::Waiting | JobState::Retrying | JobState::Scheduled) => {}
-                Some(JobState::Running | JobState::Dead) | None => return Ok(false),
-            }
-            if self.commit(layout.cancel(&job)).await?.succeeded {
-                return Ok(true);
-            }
-        }
     }
 
     /// Returns the dead jobs, such as those that were claimed too many times without being finished.

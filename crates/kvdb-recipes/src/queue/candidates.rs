@@ -26,6 +26,10 @@ use super::{Job, Queue, SPREAD_LASTS};
 /// How long a search's results are used before they count as stale.
 const IDS_MAX_AGE: Duration = Duration::from_secs(1);
 
+/// In a queue with priorities, they last only this many times as long as the search took, so that an urgent job is soon found.
+const AGE_PER_SEARCH: u32 = 20;
+const IDS_MIN_AGE: Duration = Duration::from_millis(50);
+
 /// Without a collision, a search asks for twice as many ids as were taken from the previous search, within these bounds.
 const FEWEST_IDS: usize = 16;
 const MOST_IDS: usize = 448;
@@ -42,7 +46,7 @@ pub(super) struct Candidates {
     /// [`IDS_MAX_AGE`].
     again: VecDeque<Candidate>,
     free: VecDeque<Candidate>,
-    searched: Option<Instant>,
+    stale_at: Option<Instant>,
     strategy: Strategy,
 }
 
@@ -79,7 +83,7 @@ struct Contention {
 impl Candidates {
     pub(super) fn new(queue: &Queue) -> Self {
         let strategy = if queue.is_supervised { Strategy::Runs(Runs::default()) } else { Strategy::Single(None) };
-        Self { again: VecDeque::new(), free: VecDeque::new(), searched: None, strategy }
+        Self { again: VecDeque::new(), free: VecDeque::new(), stale_at: None, strategy }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -93,7 +97,7 @@ impl Candidates {
 
     /// Drops the ids that are too old, and returns whether none is left.
     pub(super) fn needs_search(&mut self) -> bool {
-        if self.searched.is_some_and(|at| at.elapsed() >= IDS_MAX_AGE) {
+        if self.stale_at.is_some_and(|at| at <= Instant::now()) {
             self.free.clear();
         }
         self.is_empty()
@@ -107,8 +111,11 @@ impl Candidates {
                 runs.request(queue, has_watch_lock)
             }
         };
-        self.searched = Some(Instant::now());
+        let began = Instant::now();
         let found = finder::find(queue, request).await?;
+        let max_age =
+            if found.has_priorities { (began.elapsed() * AGE_PER_SEARCH).max(IDS_MIN_AGE) } else { IDS_MAX_AGE };
+        self.stale_at = Some(began + max_age.min(IDS_MAX_AGE));
         if let Strategy::Single(picks) = &mut self.strategy
             && found.candidates.is_empty()
         {
@@ -137,6 +144,7 @@ impl Candidates {
             match outcome {
                 ClaimOutcome::NeedsSecondRequest(candidate) => self.again.push_back(candidate.clone()),
                 ClaimOutcome::Taken | ClaimOutcome::Gone => self.free.clear(),
+                ClaimOutcome::Paused => self.clear(),
                 ClaimOutcome::Won(_) | ClaimOutcome::Moved => {}
             }
             if let Strategy::Single(Some(picks)) = &mut self.strategy {

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use kvdb_core::backend::Backoff;
-use kvdb_core::for_recipes::{BeforeWrite, HeldKey, ToTheEnd};
+use kvdb_core::for_recipes::{BeforeWrite, HeldKey, ToTheEnd, process_id};
 use kvdb_core::{
     Bytes, CallOptions, Error, ErrorKind, Fence, KvPair, KvdbExt as _, Result, Retry, Txn, TxnOp, TxnReply, TxnResult,
 };
@@ -37,6 +37,8 @@ pub(super) enum ClaimOutcome {
     Gone,
     /// The job must not run now, and this worker has moved it instead.
     Moved,
+    /// The queue is paused.
+    Paused,
 }
 
 /// A request for one job.
@@ -153,7 +155,7 @@ async fn prepare(queue: &Queue, candidate: Candidate) -> Result<ControlFlow<Clai
     }
     let mut lease = leases::take(queue).await?;
     (lease.set_job)(Some(&candidate.id));
-    let txn = layout.claim(&candidate, &lease.kept.id);
+    let txn = layout.claim(&candidate, &lease.kept.id, &queue.worker_id.clone().unwrap_or_else(process_id));
     let claim = SentClaim {
         queue: queue.clone(),
         candidate,
@@ -269,6 +271,10 @@ impl SentClaim {
         let reply = reply?;
         match ClaimReply::read(self.queue.layout(), &self.candidate, &reply).ok_or_else(mismatched)? {
             ClaimReply::Won { claim, value } => self.confirm(claim, value).await,
+            ClaimReply::Paused => {
+                self.queue.shared.finder.note_pause();
+                Ok(ClaimOutcome::Paused)
+            }
             ClaimReply::Claimed => Ok(ClaimOutcome::Taken),
             ClaimReply::Unclaimed { tries } => Ok(self.compare_tries(tries)),
             ClaimReply::Unexplained => Ok(ClaimOutcome::NeedsSecondRequest(self.candidate.clone())),

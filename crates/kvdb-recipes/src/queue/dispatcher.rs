@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use super::candidates::Candidates;
 use super::claim::{ClaimOutcome, Replies, claim_and_finish};
 use super::finder::WaitHints;
-use super::layout::Candidate;
+use super::layout::{Candidate, key_hash};
 use super::waiter::{Heartbeat, Waiter};
 use super::{Job, Queue};
 use crate::supervisor::{Owned as _, Supervisor};
@@ -133,6 +133,7 @@ impl<'a> Dispatcher<'a> {
 
     /// Runs until the call has stopped, and all its slots are free.
     pub(super) async fn run(mut self) -> Result<()> {
+        self.queue.shared.sweeper.start(self.queue);
         self.heartbeat.clone().during(self.dispatch()).await
     }
 
@@ -323,11 +324,11 @@ impl<'a> Dispatcher<'a> {
         let most_bytes = self.most_bytes();
         let mut bytes = 0;
         // `done` can contain both a lost attempt and the next attempt of one job, but a transaction may write each key
-        // only once.
+        // only once. After an import, two jobs can also share the entry for a key.
         let mut ids = HashSet::new();
         let fitting = self.done.iter().take(most.min(self.batch_limit)).take_while(|job| {
             bytes += job.value.len();
-            (ids.is_empty() || bytes <= most_bytes) && ids.insert(&job.id)
+            (ids.is_empty() || bytes <= most_bytes) && ids.insert(key_hash(&job.id).unwrap_or(&job.id))
         });
         let count = fitting.count();
         self.done.drain(..count).collect()
@@ -346,7 +347,7 @@ impl<'a> Dispatcher<'a> {
         let mut failure = None;
         let queued = self.done.len();
         for (job, reply) in finishes.into_iter().zip(replies.finishes) {
-            match job.note_finish(reply) {
+            match job.note_finish(reply).await {
                 Ok(()) => Job::keep_lease_of(job),
                 Err(error) => {
                     failure = Some(error);

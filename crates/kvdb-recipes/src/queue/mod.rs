@@ -10,7 +10,8 @@
 //! | [`dispatcher`], [`candidates`] | the claim loop, which claims and finishes many jobs with one request |
 //! | [`next`], [`worker`] | how [`Queue::next`] and [`Queue::run_until`] run that loop |
 //! | [`leases`], [`restored`] | the leases of claims, and claims that have lost theirs in an import |
-//! | [`delayed`], [`admin`], [`listing`] | the methods for producers and operators |
+//! | [`sweeper`] | deletes the records of ended jobs |
+//! | [`new_job`], [`control`], [`admin`], [`listing`] | the methods for producers and operators |
 //!
 //! A worker searches for the first waiting job and claims it immediately. If there is none, the worker queues for the
 //! *watch lock*. Only the holder of that lock watches for jobs, and the other idle workers do not poll the store. Busy
@@ -24,17 +25,19 @@
 mod admin;
 mod candidates;
 mod claim;
-mod delayed;
+mod control;
 mod dispatcher;
 mod finder;
 mod job;
 mod layout;
 mod leases;
 mod listing;
+mod new_job;
 mod next;
 mod outcome;
 mod restored;
 mod retry_policy;
+mod sweeper;
 mod waiter;
 mod worker;
 
@@ -48,15 +51,15 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 pub use self::admin::{DeadJob, QueueStats};
-pub use self::delayed::Delayed;
-use self::delayed::Due;
 use self::finder::JobFinder;
 pub use self::job::Job;
-pub use self::layout::JobState;
 use self::layout::Layout;
+pub use self::layout::{JobState, Priority};
 use self::leases::SpareLeases;
 pub use self::listing::JobInfo;
+pub use self::new_job::{Delayed, NewJob};
 use self::retry_policy::RetryPolicy;
+use self::sweeper::Sweeper;
 pub use self::worker::RunningJob;
 use super::supervisor::{DEFAULT_DRAIN, JobTimeout, OnFailure, RetryDelay, is_interruption};
 
@@ -90,8 +93,9 @@ const SPREAD_LASTS: Duration = Duration::from_secs(1);
 /// # Ok(()) }
 /// ```
 ///
-/// To delay a job, use [`after`](Self::after) or [`at`](Self::at). To write your own worker loop, use
-/// [`next`](Self::next), which claims a single job.
+/// A job can have a [delay](Self::after), a [priority](Self::priority), a [key](Self::with_key) that prevents duplicates,
+/// and [a record](Self::keep_finished) of its result. To write your own worker loop, use [`next`](Self::next), which
+/// claims a single job.
 ///
 /// A job can run twice. If a worker dies or loses its job, another worker receives the job, even if the first had just
 /// completed the work. To store each result only once, use [`RunningJob::finish_with`], which writes the result and
@@ -154,6 +158,8 @@ struct QueueState {
     claims_checked: Mutex<Option<Instant>>,
     /// Counts the claims in flight: each holds a clone of this `Arc`.
     claiming: Arc<()>,
+    sweeper: Sweeper,
+    created: Instant,
 }
 
 impl QueueState {
@@ -164,6 +170,8 @@ impl QueueState {
             contention: next::Contention::default(),
             claims_checked: Mutex::default(),
             claiming: Arc::default(),
+            sweeper: Sweeper::default(),
+            created: Instant::now(),
         })
     }
 }
@@ -215,9 +223,7 @@ impl Queue {
         self
     }
 
-    /// Sets the name under which a waiting worker appears in the list of locks.
-    ///
-    /// The name does not have to be unique, and is random by default.
+    /// Same as [`id`](Self::id).
     #[must_use]
     pub fn worker_id(mut self, id: impl Into<String>) -> Self {
         self.worker_id = Some(id.into());
@@ -233,11 +239,10 @@ impl Queue {
     /// Returns one of the [common errors](kvdb_core::Kvdb#errors) if the write fails. If its outcome is unknown, the job
     /// may have been added, so calling `put` again may create a duplicate.
     ///
-    /// If duplicates matter, include your own id in the value. In the worker, write the result with
-    /// `kv.create(..).fenced_by(&job)`, treat `AlreadyExists` as success, and then call [`Job::finish`].
+    /// If duplicates matter, give the job a [key](Self::with_key).
     #[doc(alias("push", "enqueue"))]
     pub async fn put(&self, value: impl IntoValue + Send) -> Result<String> {
-        self.after(Duration::ZERO).put(value).await
+        NewJob::new(self).put(value).await
     }
 
     /// Adds a job whose value is serialized as JSON, and returns the job's id.
@@ -247,7 +252,7 @@ impl Queue {
     /// # Errors
     /// Returns `Serialization` if the value cannot be serialized as JSON. Otherwise, it fails like [`Queue::put`].
     pub fn put_value<T: serde::Serialize + ?Sized>(&self, value: &T) -> impl Future<Output = Result<String>> + Send {
-        self.after(Duration::ZERO).put_value(value)
+        NewJob::new(self).put_value(value)
     }
 
     /// Returns an operation that adds a job as part of a transaction.
@@ -271,7 +276,7 @@ impl Queue {
     /// This method does not contact the store. The job's id is the last part of the operation's [key](TxnOp::key).
     #[must_use = "the job is added when a transaction commits this"]
     pub fn put_op(&self, value: impl IntoValue) -> TxnOp {
-        self.after(Duration::ZERO).put_op(value)
+        NewJob::new(self).put_op(value)
     }
 
     /// Like [`Queue::put_op`], but serializes the value as JSON.
@@ -305,14 +310,53 @@ impl Queue {
     /// due at once.
     #[doc(alias("delay", "schedule"))]
     pub const fn after(&self, delay: Duration) -> Delayed<'_> {
-        Delayed { queue: self, due: Due::After(delay) }
+        NewJob::new(self).after(delay)
     }
 
     /// Like [`Queue::after`], but schedules jobs to become due at the given time.
     ///
     /// If the time is in the past, the jobs are placed ahead of those that became due later.
     pub const fn at(&self, time: SystemTime) -> Delayed<'_> {
-        Delayed { queue: self, due: Due::At(time) }
+        NewJob::new(self).at(time)
+    }
+
+    /// Sets the priority of the jobs that you add through the returned value.
+    ///
+    /// Workers take every due job of a higher priority first, including retries, so a steady stream of such jobs keeps the
+    /// others waiting. A busy worker can use the ids that it has read within the last second. On Consul and ZooKeeper, it can
+    /// take up to 1/64 of the backlog before it sees a new job.
+    pub const fn priority(&self, priority: Priority) -> NewJob<'_> {
+        NewJob::new(self).priority(priority)
+    }
+
+    /// Keeps a record of the jobs that you add through the returned value, for `period` after they are finished or cancelled.
+    ///
+    /// The record has the time, the number of attempts and [the result](RunningJob::finish_with_value), but not the job's value.
+    /// Read it with [`job`](Self::job) or [`wait`](Self::wait). The period is rounded up to whole seconds, and zero keeps no
+    /// record. Workers delete the records whose period is over.
+    pub const fn keep_finished(&self, period: Duration) -> NewJob<'_> {
+        NewJob::new(self).keep_finished(period)
+    }
+
+    /// Gives a key to the job that you add through the returned value.
+    ///
+    /// If a job with this key exists, the put adds nothing, changes nothing, and returns that job's id:
+    ///
+    /// ```
+    /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
+    /// # use kvdb::prelude::*; let kv = kvdb::connect("mem:").await?;
+    /// let exports = kvdb::recipes::Queue::new(&kv, "exports");
+    /// let id = exports.with_key("export/7").put_value(&7).await?;
+    /// assert_eq!(exports.with_key("export/7").put_value(&7).await?, id);
+    /// assert_eq!(exports.len().await?, 1);
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// The key is any text of 1 to 1,024 bytes. It is free again once the job is finished, cancelled or discarded, and
+    /// [its record](Self::keep_finished) is no longer kept. A dead job keeps its key.
+    #[doc(alias("unique", "deduplicate"))]
+    pub fn with_key(&self, key: impl Into<String>) -> NewJob<'_, String> {
+        NewJob::new(self).with_key(key)
     }
 
     /// Waits for a job and claims it.
@@ -409,4 +453,8 @@ impl Queue {
 
 fn runtime_ended() -> Error {
     Error::new(ErrorKind::Closed, "the runtime in which the store was opened has ended")
+}
+
+fn watch_ended() -> Error {
+    Error::new(ErrorKind::WatchStopped, "the watch has ended")
 }

@@ -79,7 +79,7 @@ impl SinglePicks {
                 let spread = if *conflicts == 0 { request.spread / 2 } else { request.spread };
                 contention.spread.store(spread, Ordering::Relaxed);
             }
-            ClaimOutcome::NeedsSecondRequest(_) | ClaimOutcome::Moved => {}
+            ClaimOutcome::NeedsSecondRequest(_) | ClaimOutcome::Moved | ClaimOutcome::Paused => {}
             // A cached id may be stale, so a missing job is not a sign of contention.
             ClaimOutcome::Gone if finder.caches_ids() => request.misses += 1,
             ClaimOutcome::Gone | ClaimOutcome::Taken => {

@@ -19,6 +19,7 @@ pub(super) enum Outcome<'a> {
     Snoozed,
     Failed(&'a str),
     Dead(&'a str),
+    Cancelled,
     Lost,
 }
 
@@ -64,6 +65,7 @@ impl OutcomeReporter {
             Outcome::Finished => "finished",
             Outcome::GivenBack => "given_back",
             Outcome::Snoozed => "snoozed",
+            Outcome::Cancelled => "cancelled",
             Outcome::Failed(error) => {
                 tracing::warn!(event = "work_failed", queue, job_id, attempt, error, "a job failed");
                 if self.is_last {

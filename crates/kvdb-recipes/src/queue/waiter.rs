@@ -2,17 +2,21 @@
 
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
-use futures_util::future::OptionFuture;
+use futures_util::future::{OptionFuture, try_join_all};
+use futures_util::stream::{SelectAll, select_all};
+use futures_util::{FutureExt as _, StreamExt as _};
 use kvdb_core::for_recipes::{LockPurpose, sleep, with};
-use kvdb_core::{Cancellation, Error, ErrorKind, Kvdb as _, KvdbExt as _, LockLayout, LockOptions, Result, Watch};
+use kvdb_core::{
+    Cancellation, Capabilities, Error, ErrorKind, Event, Kvdb as _, KvdbExt as _, LockLayout, LockOptions, Result,
+    Watch,
+};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::finder::WaitHints;
 use super::restored::check_claims;
-use super::{Queue, runtime_ended};
+use super::{Queue, runtime_ended, watch_ended};
 
 /// If the first waiting worker dies or is no longer polled, the other waiting workers get no job for this long.
 const WATCH_LOCK_TTL: Duration = Duration::from_secs(5);
@@ -58,7 +62,39 @@ enum Stage {
     Queued(watch::Receiver<bool>),
     /// First in line, but not watching yet. During a burst, the worker finds a job at this stage and never needs a watch.
     First,
-    Watching(Watch),
+    Watching(Changes),
+}
+
+/// The changes of the keys that can give the worker a job.
+struct Changes {
+    watches: SelectAll<Watch>,
+    skips_records: bool,
+}
+
+impl Changes {
+    /// Returns whether to watch only parts of the queue's directory. That takes a second watch, but on Consul and ZooKeeper a
+    /// watch reads all its keys, and a queue can have far more records than jobs.
+    fn must_skip_records(queue: &Queue) -> bool {
+        queue.shared.sweeper.has_records() && !queue.kv.capabilities().contains(Capabilities::NATIVE_TXN)
+    }
+
+    async fn open(queue: &Queue) -> Result<Self> {
+        let skips_records = Self::must_skip_records(queue);
+        let watches = if skips_records {
+            let prefixes = queue.layout().waking_prefixes();
+            try_join_all(prefixes.iter().map(|prefix| queue.kv.watch_text_prefix(prefix).into_future())).await?
+        } else {
+            vec![queue.kv.watch_tree(&queue.name).await?]
+        };
+        Ok(Self { watches: select_all(watches), skips_records })
+    }
+}
+
+/// Tells the sweeper about a job that another process may have ended.
+fn note_change(queue: &Queue, change: &Event) {
+    if let Some(id) = change.pair().and_then(|pair| queue.layout().id_of(&pair.key)) {
+        queue.shared.sweeper.note_job(queue, id);
+    }
 }
 
 impl Waiter {
@@ -85,8 +121,9 @@ impl Waiter {
                 }
                 self.stage = Stage::First;
             }
-            Stage::First => self.stage = Stage::Watching(queue.kv.watch_tree(&queue.name).await?),
-            Stage::Watching(changes) => {
+            Stage::Watching(Changes { watches: changes, skips_records })
+                if *skips_records == Changes::must_skip_records(queue) =>
+            {
                 // If this check deletes a claim, the watch delivers that deletion and wakes the worker.
                 let search = OptionFuture::from(hints.has_claims.then(|| check_claims(queue, CHECK_WHILE_WAITING)));
                 let next_search = search.await.transpose()?.flatten();
@@ -96,13 +133,14 @@ impl Waiter {
                     error = end_of(&mut self.lock) => return Err(error),
                     Some(()) = OptionFuture::from(next_search) => {}
                     Some(()) = OptionFuture::from(hints.next_due.map(|due| due.wait(queue))) => {}
-                    change = changes.next() => drop(change.ok_or_else(watch_ended)??),
+                    change = changes.next() => note_change(queue, &change.ok_or_else(watch_ended)??),
                 }
                 // One search covers all changes so far.
                 while let Some(Some(change)) = changes.next().now_or_never() {
-                    change?;
+                    note_change(queue, &change?);
                 }
             }
+            Stage::First | Stage::Watching(_) => self.stage = Stage::Watching(Changes::open(queue).await?),
         }
         Ok(())
     }
@@ -158,8 +196,4 @@ async fn hold_watch_lock(
 /// Waits for the task that holds the watch lock to end, and returns the reason.
 async fn end_of(lock: &mut JoinSet<Error>) -> Error {
     lock.join_next().await.and_then(Result::ok).unwrap_or_else(runtime_ended)
-}
-
-fn watch_ended() -> Error {
-    Error::new(ErrorKind::WatchStopped, "the watch has ended")
 }

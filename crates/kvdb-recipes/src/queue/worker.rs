@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use futures_util::future::try_join;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
-use kvdb_core::for_recipes::process_id;
-use kvdb_core::{Bytes, Error, ErrorKind, KvdbExt as _, Result, TxnOp};
+use kvdb_core::for_recipes::{process_id, to_json};
+use kvdb_core::{Bytes, Error, ErrorKind, IntoValue, KvdbExt as _, Result, TxnOp};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tracing::Instrument as _;
@@ -51,7 +51,31 @@ impl RunningJob {
     pub async fn finish_with(&self, results: impl IntoIterator<Item = TxnOp>) -> Result<()> {
         let results = Vec::from_iter(results);
         let job = self.job()?;
-        retry(&job.queue, || job.remove(results.clone())).await
+        retry(&job.queue, || job.remove(None, results.clone())).await
+    }
+
+    /// Like [`finish_with`](Self::finish_with), but stores `result` in the job's record, for [`Queue::wait`] and [`Queue::job`].
+    ///
+    /// If the job's producer has not set [`keep_finished`](Queue::keep_finished), the result is discarded.
+    ///
+    /// # Errors
+    /// Returns the same errors as [`Job::finish_with`].
+    pub async fn finish_with_result(&self, result: impl IntoValue + Send) -> Result<()> {
+        let result = result.into_value();
+        let job = self.job()?;
+        retry(&job.queue, || job.remove(Some(result.clone()), Vec::new())).await
+    }
+
+    /// Like [`finish_with_result`](Self::finish_with_result), but serializes the result as JSON.
+    ///
+    /// # Errors
+    /// Returns `Serialization` if the result cannot be serialized as JSON. Otherwise, it fails like [`Job::finish_with`].
+    pub fn finish_with_value<T: serde::Serialize + ?Sized>(
+        &self,
+        result: &T,
+    ) -> impl Future<Output = Result<()>> + Send {
+        let result = to_json(result);
+        async move { self.finish_with_result(result?).await }
     }
 
     /// Moves the job to the [dead jobs](Queue::dead_jobs) without any further attempts.
@@ -88,7 +112,8 @@ impl RunningJob {
 impl Queue {
     /// Sets the name under which others see this worker.
     ///
-    /// The name does not have to be unique. In `run_until`, it defaults to the host name and the process id.
+    /// It appears in [`JobInfo::worker`](super::JobInfo::worker) and in the list of locks. It does not have to be unique, and
+    /// defaults to the host name and the process id.
     #[must_use]
     pub fn id(self, id: impl Into<String>) -> Self {
         self.worker_id(id)
@@ -254,8 +279,17 @@ impl Queue {
     }
 
     async fn handle_failure(&self, job: &Job, failure: Failure, supervisor: &Supervisor<'_>) {
-        let causes = std::iter::successors(failure.source(), |cause| cause.source());
-        let reason = causes.fold(failure.to_string(), |text, cause| format!("{text}: {cause}"));
+        let causes = || std::iter::successors(Some(&*failure as &dyn std::error::Error), |cause| cause.source());
+        let reason = Vec::from_iter(causes().map(ToString::to_string)).join(": ");
+        // A cancellation makes the handler's fenced writes fail, which is no failure of the job.
+        let is_fenced_out =
+            causes().filter_map(|cause| cause.downcast_ref::<Error>()).any(|it| *it == ErrorKind::LockLost);
+        if is_fenced_out {
+            job.check_for_cancellation().await;
+        }
+        if job.is_cancelled() {
+            return;
+        }
         (self.on_failure.0)(job.id.clone(), failure);
         if !job.has_ended() && !supervisor.is_stopping() {
             log_if_failed(&job.fail_attempt(&reason).await, "bury", self, &job.id);

@@ -167,7 +167,7 @@ fn competing_workers_list_only_the_names_up_to_their_start() {
 #[test]
 fn a_lone_worker_with_one_slot_sends_one_request_and_a_short_claim_for_each_job() {
     let cost = cost_of_a_job(1, 1);
-    assert!(cost.requests < 1.02 && cost.claim_parts < 6.5, "{cost:?}");
+    assert!(cost.requests < 1.02 && cost.claim_parts < 7.5, "{cost:?}");
 }
 
 #[test]

@@ -12,6 +12,8 @@ mod fleet;
 mod hand_overs;
 mod holders;
 mod idle_handles;
+mod job_costs;
+mod job_faults;
 mod job_timeouts;
 mod lease_conflicts;
 mod leases;

@@ -91,8 +91,8 @@ impl Meter {
     }
 
     fn count_reply(&self, reply: &NativeReply) {
-        // Only a claim reads two keys if it fails.
-        if !reply.succeeded && matches!(reply.results[..], [NativeResult::Get(_), NativeResult::Get(_)]) {
+        // Only a claim reads three keys if it fails.
+        if !reply.succeeded && matches!(reply.results[..], [NativeResult::Get(_), _, NativeResult::Get(_)]) {
             self.lost_claims.fetch_add(1, Ordering::Relaxed);
         }
         for result in &reply.results {

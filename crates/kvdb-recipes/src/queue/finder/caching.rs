@@ -15,7 +15,7 @@ use kvdb_core::{Kvdb as _, KvdbExt as _, Result, txn};
 use super::parked::ParkedJobs;
 use super::{FoundJobs, Search, WaitHints};
 use crate::queue::Queue;
-use crate::queue::layout::{Candidate, Directory, Layout, name_after};
+use crate::queue::layout::{Candidate, Directory, Layout, Priority};
 use crate::queue::waiter::WATCH_LOCK_LAYOUT;
 
 /// How many ids of the backlog may be read for each job, on average: about 5 kB.
@@ -59,14 +59,16 @@ impl CachingSearch {
             }
             let claims: HashSet<&str> =
                 claims.iter().filter_map(|key| layout.name_in(Directory::Claims, key)).collect();
-            let waiting = self.ids.iter().filter(|id| !claims.contains(id.as_str()) && !picked.contains(*id));
+            let by_priority = Priority::ALL.into_iter().flat_map(|it| self.ids.range(it.start()..it.end()));
+            let waiting = by_priority.filter(|id| !claims.contains(id.as_str()) && !picked.contains(*id));
             let mut waiting = waiting.take(left_to_others + wanted).map(|id| Candidate::new(id)).collect();
             let next_due = self.parked.add_due_jobs(queue, &mut waiting, picked);
-            let candidates: VecDeque<_> = waiting.into_iter().skip(left_to_others).take(wanted).collect();
-            if refills || !candidates.is_empty() {
+            let candidates: VecDeque<_> = waiting.into_iter().take(left_to_others + wanted).collect();
+            if refills || candidates.len() > left_to_others {
                 let hints = WaitHints { has_claims: !claims.is_empty(), has_other_waiters: true, next_due };
-                let has_future_id = self.ids.last().is_some_and(|id| *id > name_after(queue.now(), Duration::ZERO));
-                return Ok(FoundJobs { candidates, hints, has_future_id });
+                let future = |priority: Priority| priority.name_after(queue.now(), Duration::ZERO)..priority.end();
+                let has_future_id = Priority::ALL.into_iter().any(|it| self.ids.range(future(it)).next().is_some());
+                return Ok(FoundJobs { candidates, hints, has_future_id, left_to_others, ..FoundJobs::default() });
             }
             refills = true;
         }

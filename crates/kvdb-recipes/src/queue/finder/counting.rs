@@ -1,4 +1,4 @@
-//! The search for stores with NATIVE_TXN, which can count and list several ranges in one request.
+//! The search for stores with NATIVE_TXN, which can count and list several ranges in one request. It covers one priority.
 //!
 //! Running jobs stay in `jobs/` among the waiting ones, so a search has to skip them. To do that cheaply, it records a
 //! *mark*: an id up to which every job was claimed. Later searches only count the jobs and the claims up to the last
@@ -27,7 +27,7 @@ use kvdb_core::for_recipes::{DirectoryPage, DirectoryScan, KeySpan, ScannedDirec
 use super::parked::{FirstKeys, ParkedJobs};
 use super::{Amount, FoundJobs, Search, WaitHints};
 use crate::queue::Queue;
-use crate::queue::layout::{AFTER_ALL_NAMES, Candidate, Directory, FIRST_NAME, JobName, name_after};
+use crate::queue::layout::{Candidate, Directory, JobName, Priority};
 
 /// The minimum number of claimed jobs between two marks.
 const JOBS_PER_MARK: usize = 8;
@@ -47,11 +47,13 @@ const NEAREST_HORIZON: Duration = Duration::from_millis(100);
 
 #[derive(Default)]
 pub(super) struct CountingSearch {
+    priority: Priority,
     marks: Vec<String>,
     horizon: Horizon,
     /// The first few parked jobs.
     parked: ParkedJobs,
     has_future_id: bool,
+    has_other_priorities: bool,
 }
 
 /// The jobs and the claims of a queue at one revision: counted up to an id, and listed after it.
@@ -108,12 +110,20 @@ impl Horizon {
         let last = JobName::parse(ids.last()?)?.due;
         let pages = u32::try_from(JOBS_TO_HORIZON / ids.len()).ok()?;
         let nearest = NEAREST_HORIZON.saturating_mul(2_u32.saturating_pow(self.misses));
-        Some(name_after(last, last.duration_since(first).ok()?.saturating_mul(pages).max(nearest)))
+        Some(
+            Priority::of(ids.last()?)
+                .name_after(last, last.duration_since(first).ok()?.saturating_mul(pages).max(nearest)),
+        )
     }
 }
 
 impl CountingSearch {
-    pub(super) async fn search(&mut self, search: &Search<'_>) -> Result<FoundJobs> {
+    pub(super) fn new(priority: Priority) -> Self {
+        Self { priority, ..Self::default() }
+    }
+
+    /// Searches for waiting jobs. The result `has_priorities` if any of the `others` has a key.
+    pub(super) async fn search(&mut self, search: &Search<'_>, others: &[FirstKeys<'_>]) -> Result<FoundJobs> {
         let Search { queue, request, wanted, picked, .. } = search;
         let fewest = match request.amount {
             Amount::One => 1,
@@ -125,7 +135,7 @@ impl CountingSearch {
         let mut limit = names.div_ceil(names.div_ceil(MOST_NAMES));
         let mut first_foreign = queue.shared.finder.foreign_claim.lock().clone();
         self.drop_marks_after(first_foreign.as_ref());
-        let mut page = self.first_page(search, limit).await?;
+        let mut page = self.first_page(search, limit, others).await?;
         let parked_limit = limit;
         let has_claims = page.claims.count_before > 0 || !page.claims.names.is_empty();
         let has_other_waiters = page.idle_workers > 1;
@@ -157,9 +167,11 @@ impl CountingSearch {
                 // Unless the page is the last one, limit the result: an unread job could sort before the later parked jobs.
                 let known = if end.is_some() { waiting.len() } else { waiting.len().max(parked_limit) };
                 let next_due = self.parked.add_due_jobs(queue, &mut waiting, picked);
-                let candidates = waiting.into_iter().take(known).skip(left_to_others).collect();
+                let has_more = end.is_some() || waiting.len() >= parked_limit;
+                let candidates = waiting.into_iter().take(known).collect();
                 let hints = WaitHints { has_claims, has_other_waiters, next_due };
-                return Ok(FoundJobs { candidates, hints, has_future_id: self.has_future_id });
+                let Self { has_future_id, has_other_priorities: has_priorities, .. } = *self;
+                return Ok(FoundJobs { candidates, hints, has_future_id, has_more, left_to_others, has_priorities });
             }
             page = self.read(queue, end.map(String::as_str), limit, &[]).await?;
         }
@@ -168,7 +180,7 @@ impl CountingSearch {
     /// Sets a mark, unless `id` lies in the future, as a hurried job's id does. Every new job would sort before such a
     /// mark, and force a binary search.
     fn mark(&mut self, id: &str, now: SystemTime) {
-        if *id < *name_after(now, Duration::ZERO) && self.marks.last().is_none_or(|last| **last < *id) {
+        if *id < *self.priority.name_after(now, Duration::ZERO) && self.marks.last().is_none_or(|last| **last < *id) {
             self.marks.push(id.to_owned());
         }
     }
@@ -182,40 +194,39 @@ impl CountingSearch {
     async fn read(&self, queue: &Queue, after: Option<&str>, limit: usize, spans: &[KeySpan]) -> Result<Page> {
         let layout = queue.layout();
         let horizon = self.horizon.name.as_deref().filter(|horizon| after < Some(*horizon));
-        let directory =
-            |directory, last| ScannedDirectory { prefix: layout.prefix(directory), first: FIRST_NAME, last };
-        let directories = [
-            directory(Directory::Jobs, horizon.unwrap_or(AFTER_ALL_NAMES)),
-            directory(Directory::Claims, AFTER_ALL_NAMES),
-        ];
+        let first = &self.priority.start();
+        let end = &self.priority.end();
+        let directory = |directory, last| ScannedDirectory { prefix: layout.prefix(directory), first, last };
+        let directories = [directory(Directory::Jobs, horizon.unwrap_or(end)), directory(Directory::Claims, end)];
         let scan = queue.kv.engine().scan_directories(&directories, after, limit, &layout.watch_lock(), spans).await?;
         let DirectoryScan { pages: [jobs, claims], lock_waiters, span_keys } = scan;
         Ok(Page { jobs, claims, idle_workers: lock_waiters, span_keys, horizon: horizon.map(str::to_owned) })
     }
 
     /// Reads the parked jobs, and the page that follows the last valid mark. A mark is valid if no waiting job precedes it.
-    async fn first_page(&mut self, search: &Search<'_>, limit: usize) -> Result<Page> {
+    async fn first_page(&mut self, search: &Search<'_>, limit: usize, others: &[FirstKeys<'_>]) -> Result<Page> {
         let queue = search.queue;
-        let page = loop {
-            let spans = self.parked.spans(queue, limit);
-            let future_id = search.looks_ahead.then(|| {
-                let present = name_after(queue.now(), Duration::ZERO);
-                FirstKeys { span: queue.layout().span(Directory::Jobs, &present, AFTER_ALL_NAMES), limit: 1 }
-            });
-            let requests = spans.all.iter().chain(&future_id).map(|FirstKeys { span, limit }| KeySpan {
-                start: span.start.clone(),
-                end: span.end.clone(),
-                limit: *limit,
-            });
-            let requests: Vec<_> = requests.collect();
-            let mut page = self.read(queue, self.marks.last().map(String::as_str), limit, &requests).await?;
-            self.has_future_id = page.span_keys.get(spans.all.len()).is_some_and(|keys| !keys.is_empty());
-            self.parked.refill(queue, &spans, std::mem::take(&mut page.span_keys)).await?;
-            // If the spans ended at a job that has since been removed, read again to find the next scheduled job.
-            if spans.reach_the_end || self.parked.next_scheduled(queue).is_some() {
-                break page;
-            }
-        };
+        let page =
+            loop {
+                let spans = self.parked.spans(queue, self.priority, limit);
+                let future_id = search.looks_ahead.then(|| {
+                    let present = self.priority.name_after(queue.now(), Duration::ZERO);
+                    FirstKeys { span: queue.layout().span(Directory::Jobs, &present, &self.priority.end()), limit: 1 }
+                });
+                let requests = spans.all.iter().chain(others).chain(&future_id).map(|FirstKeys { span, limit }| {
+                    KeySpan { start: span.start.clone(), end: span.end.clone(), limit: *limit }
+                });
+                let requests: Vec<_> = requests.collect();
+                let mut page = self.read(queue, self.marks.last().map(String::as_str), limit, &requests).await?;
+                let mut has_keys = page.span_keys.iter().skip(spans.all.len()).map(|keys| !keys.is_empty());
+                self.has_other_priorities = has_keys.clone().take(others.len()).any(|has_keys| has_keys);
+                self.has_future_id = has_keys.nth(others.len()).unwrap_or(false);
+                self.parked.refill(queue, &spans, std::mem::take(&mut page.span_keys)).await?;
+                // If the spans ended at a job that has since been removed, read again to find the next scheduled job.
+                if spans.reach_the_end || self.parked.next_scheduled(queue, self.priority).is_some() {
+                    break page;
+                }
+            };
         if page.has_waiting_job_before() {
             let good_marks = self.count_good_marks(queue).await?;
             let after = good_marks.checked_sub(1).and_then(|last| self.marks.get(last));

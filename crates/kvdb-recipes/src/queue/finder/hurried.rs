@@ -9,18 +9,18 @@ use std::time::Duration;
 use kvdb_core::Result;
 
 use super::{FoundJobs, Search};
-use crate::queue::layout::{AFTER_ALL_NAMES, Candidate, Directory, name_after};
+use crate::queue::layout::{Candidate, Directory};
 
-/// Moves the stranded jobs to the front of `found`, and returns whether there are any.
+/// Moves the stranded jobs that have the priority of `found` to its front, and returns whether there are any.
 pub(super) async fn put_stranded_first(search: &Search<'_>, found: &mut FoundJobs) -> Result<bool> {
-    if !found.has_future_id || found.candidates.is_empty() {
+    let Some(priority) = found.candidates.front().map(Candidate::priority).filter(|_| found.has_future_id) else {
         return Ok(false);
-    }
+    };
     let queue = search.queue;
     let layout = queue.layout();
-    let present = name_after(queue.now(), Duration::ZERO);
+    let present = priority.name_after(queue.now(), Duration::ZERO);
     let future_ids = async |directory| -> Result<BTreeSet<String>> {
-        let keys = layout.span(directory, &present, AFTER_ALL_NAMES).keys(&queue.kv).await?;
+        let keys = layout.span(directory, &present, &priority.end()).keys(&queue.kv).await?;
         Ok(keys.iter().filter_map(|key| layout.name_in(directory, key)).map(str::to_owned).collect())
     };
     let (tried, claimed) = tokio::try_join!(future_ids(Directory::Tries), future_ids(Directory::Claims))?;

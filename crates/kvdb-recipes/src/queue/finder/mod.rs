@@ -2,15 +2,16 @@
 //!
 //! There are two algorithms: [`counting`] for stores with NATIVE_TXN, and [`caching`] for the others. With either, a
 //! queue's clones share one search and pick different jobs from its result. That result can be stale, so a claim checks
-//! everything again.
+//! everything again. A worker that picks at random gets only jobs of the highest priority that is waiting.
 
 mod caching;
 mod counting;
 mod hurried;
 mod parked;
+mod priorities;
 
 use std::collections::{HashSet, VecDeque};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use kvdb_core::Result;
@@ -20,8 +21,8 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::Instrument as _;
 
 use self::caching::{CachingSearch, MOST_CHECKED};
-use self::counting::CountingSearch;
 pub(super) use self::parked::NextDue;
+use self::priorities::PrioritySearch;
 use super::layout::Candidate;
 use super::{Queue, runtime_ended};
 
@@ -58,6 +59,12 @@ pub(super) struct FoundJobs {
     pub(super) hints: WaitHints,
     /// Whether `jobs/` has an id that lies in the future. Only known if the search [asked](Search::looks_ahead).
     has_future_id: bool,
+    /// Whether more jobs of the candidates' priority may be waiting.
+    has_more: bool,
+    /// How many of the first jobs belong to the idle workers.
+    left_to_others: usize,
+    /// Whether the queue has jobs of another priority than the normal one, and a new search would find any new ones.
+    pub(super) has_priorities: bool,
 }
 
 /// What a worker needs to know when it starts or stops waiting for jobs.
@@ -91,12 +98,14 @@ pub(super) struct JobFinder {
     gone: Option<Mutex<Vec<String>>>,
     /// The first foreign name in `claims/`, as of the last check.
     foreign_claim: Mutex<Option<String>>,
+    /// Set when the pause refuses a claim. Until then, searches don't read the pause.
+    is_paused: AtomicBool,
 }
 
 impl JobFinder {
     pub(super) fn new(has_native_txn: bool) -> Self {
         let algorithm = if has_native_txn {
-            Algorithm::Counting(CountingSearch::default())
+            Algorithm::Counting(Box::default())
         } else {
             Algorithm::Caching(CachingSearch::default())
         };
@@ -112,7 +121,12 @@ impl JobFinder {
             requests: AtomicU64::new(0),
             gone: (!has_native_txn).then(Mutex::default),
             foreign_claim: Mutex::default(),
+            is_paused: AtomicBool::new(false),
         }
+    }
+
+    pub(super) fn note_pause(&self) {
+        self.is_paused.store(true, Ordering::Relaxed);
     }
 
     /// Records `count` requests, and returns the sequence number of the first.
@@ -145,6 +159,13 @@ impl JobFinder {
 
 /// Returns jobs to claim. Workers that ask at the same moment share one search.
 pub(super) async fn find(queue: &Queue, request: JobRequest) -> Result<FoundJobs> {
+    let is_paused = &queue.shared.finder.is_paused;
+    if is_paused.load(Ordering::Relaxed) {
+        if queue.is_paused().await? {
+            return Ok(FoundJobs::default());
+        }
+        is_paused.store(false, Ordering::Relaxed);
+    }
     let clone = queue.clone();
     let finding = async move {
         let mut last = clone.shared.finder.last_search.lock().await;
@@ -159,7 +180,7 @@ pub(super) async fn find(queue: &Queue, request: JobRequest) -> Result<FoundJobs
 }
 
 enum Algorithm {
-    Counting(CountingSearch),
+    Counting(Box<PrioritySearch>),
     Caching(CachingSearch),
 }
 
@@ -252,6 +273,12 @@ impl LastSearch {
             Algorithm::Counting(counting) => counting.search(&search).await?,
             Algorithm::Caching(caching) => caching.search(&search, requests).await?,
         };
+        let FoundJobs { candidates, left_to_others, .. } = &mut self.found;
+        candidates.drain(..candidates.len().min(*left_to_others));
+        if matches!(request.amount, Amount::One) || request.spread > 1 {
+            let highest = candidates.front().map(Candidate::priority);
+            candidates.retain(|job| Some(job.priority()) == highest);
+        }
         self.next_request = next_request;
         if looks_ahead && !hurried::put_stranded_first(&search, &mut self.found).await? {
             self.looked_ahead = Some(Instant::now());

@@ -8,7 +8,7 @@ use kvdb_core::for_recipes::sleep;
 use tokio::time::Instant;
 
 use crate::queue::Queue;
-use crate::queue::layout::{AFTER_ALL_NAMES, Candidate, Directory, FIRST_NAME, JobName, Span, name_after};
+use crate::queue::layout::{AFTER_ALL_NAMES, Candidate, Directory, JobName, Priority, Span};
 
 /// If a job's remaining wait exceeds twice its pause plus this tolerance, its due time came from a clock that is ahead.
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(1);
@@ -28,6 +28,11 @@ pub(in crate::queue) struct NextDue {
 }
 
 impl NextDue {
+    pub(super) fn earlier(self, other: Self) -> Self {
+        let latest = self.latest.into_iter().chain(other.latest).min();
+        Self { by_wall_clock: self.by_wall_clock.min(other.by_wall_clock), latest }
+    }
+
     pub(in crate::queue) async fn wait(self, queue: &Queue) {
         loop {
             let left = self.by_wall_clock.duration_since(queue.kv.engine().now()).unwrap_or_default();
@@ -62,25 +67,27 @@ pub(super) struct FirstKeys<'a> {
 }
 
 impl ParkedJobs {
-    pub(super) fn spans<'a>(&self, queue: &'a Queue, limit: usize) -> ParkedSpans<'a> {
-        let now = name_after(queue.now(), Duration::ZERO);
-        let distant = name_after(queue.now(), queue.retry_policy().delay().longest.saturating_mul(4));
+    pub(super) fn spans<'a>(&self, queue: &'a Queue, priority: Priority, limit: usize) -> ParkedSpans<'a> {
+        let start = priority.start();
+        let end = priority.end();
+        let now = priority.name_after(queue.now(), Duration::ZERO);
+        let distant = priority.name_after(queue.now(), queue.retry_policy().delay().longest.saturating_mul(4));
         let span = |directory, start: &str, end: &str, limit| FirstKeys {
             span: queue.layout().span(directory, start, end),
             limit,
         };
         // Read two keys, in case the first one is hidden.
-        let mut next_scheduled = span(Directory::Scheduled, &now, AFTER_ALL_NAMES, 2);
+        let mut next_scheduled = span(Directory::Scheduled, &now, &end, 2);
         // Narrow the range if possible, because etcd counts all its keys, regardless of the limit.
-        let known = self.next_scheduled(queue);
+        let known = self.next_scheduled(queue, priority);
         if let Some(known) = known {
             next_scheduled.span.end = format!("{known}{AFTER_ALL_NAMES}");
         }
         let all = [
-            span(Directory::Failed, FIRST_NAME, &now, limit),
+            span(Directory::Failed, &start, &now, limit),
             span(Directory::Failed, &now, &distant, 1),
-            span(Directory::Failed, &distant, AFTER_ALL_NAMES, MOST_DISTANT_RETRIES),
-            span(Directory::Scheduled, FIRST_NAME, &now, limit),
+            span(Directory::Failed, &distant, &end, MOST_DISTANT_RETRIES),
+            span(Directory::Scheduled, &start, &now, limit),
             next_scheduled,
         ];
         ParkedSpans { all, reach_the_end: known.is_none() }
@@ -107,11 +114,12 @@ impl ParkedJobs {
     }
 
     /// Returns the key of the first scheduled job that is not due.
-    pub(super) fn next_scheduled(&self, queue: &Queue) -> Option<&String> {
-        self.keys.range(queue.layout().key(Directory::Scheduled, &name_after(queue.now(), Duration::ZERO))..).next()
+    pub(super) fn next_scheduled(&self, queue: &Queue, priority: Priority) -> Option<&String> {
+        let present = priority.name_after(queue.now(), Duration::ZERO);
+        self.keys.range(queue.layout().key(Directory::Scheduled, &present)..).next()
     }
 
-    /// Adds the due jobs to `waiting`, except those in `picked`, and sorts `waiting` by due time. Returns when the next
+    /// Adds the due jobs to `waiting`, except those in `picked`, and sorts `waiting` by priority and due time. Returns when the next
     /// job is due.
     pub(super) fn add_due_jobs(
         &mut self,
@@ -142,7 +150,7 @@ impl ParkedJobs {
             }
         }
         waiting.extend(due.into_iter().filter(|job| !picked.contains(&*job.id)));
-        waiting.sort_by(|one, other| one.position().cmp(other.position()));
+        waiting.sort_by(|one, other| one.position().cmp(&other.position()));
         let latest = self.pause_ends.values().copied().filter(|end| *end > seen).min();
         times.into_iter().min().map(|by_wall_clock| NextDue { by_wall_clock, latest })
     }

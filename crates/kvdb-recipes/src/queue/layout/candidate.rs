@@ -1,11 +1,12 @@
 //! What a worker knows about a waiting job before it claims it.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 
 use kvdb_core::Bytes;
 
 use super::values::LastStep;
-use super::{Directory, JobName, Layout, Tries};
+use super::{Directory, JobName, Layout, Priority, Tries};
 
 /// A job that was waiting when the worker searched. It may have moved since, so each transition checks it again.
 #[derive(Clone, Debug)]
@@ -50,8 +51,13 @@ impl Candidate {
         self.parked.is_some()
     }
 
-    pub(in crate::queue) fn position(&self) -> &str {
-        self.parked.as_ref().map_or(&self.id, |parked| &parked.position)
+    pub(in crate::queue) fn priority(&self) -> Priority {
+        Priority::of(&self.id)
+    }
+
+    /// Returns the key by which waiting jobs are sorted.
+    pub(in crate::queue) fn position(&self) -> (Reverse<Priority>, &str) {
+        (Reverse(self.priority()), self.parked.as_ref().map_or(&*self.id, |parked| &parked.position))
     }
 
     /// Returns the key that stores the job's value.

@@ -1,24 +1,29 @@
 //! Defines a queue's keys, the states of a job, and the transitions between them. No other module builds key names.
 //!
 //! Keys are relative to the queue's name. `ID` is the time at which the job was first due, followed by 32 further bits, so ids
-//! sort by time. `NAME` is `DUE.PAUSE.ID`. Times are hexadecimal microseconds. A key with any other name is *foreign*: it
-//! belongs to someone else, and the queue neither counts nor touches it.
+//! sort by time. It also carries the job's [options](id). `NAME` is `DUE.PAUSE.ID`, after the same priority prefix as the id. Times are
+//! hexadecimal microseconds. A key with any other name is *foreign*: it belongs to someone else, and the queue neither counts
+//! nor touches it.
 //!
 //! | state | keys | transitions |
 //! |---|---|---|
-//! | waiting | `jobs/ID`, or a parked key that is due | `claim` → running; `bury` → dead if no attempt is left; `park` → retrying if a later attempt has crashed; `cancel` → gone |
-//! | running | `jobs/ID`, and `claims/ID` on the worker's lease | `finish` → gone; `give_back` → waiting; `park` → retrying or scheduled; `mark_failed` → retrying; `bury` → dead; the lease expires → waiting |
-//! | retrying | the parked key `jobs-failed/NAME`; or `jobs/ID`, and `claims/ID` with the value `failed` | its time comes, the lease expires, or `make_due` → waiting; `cancel` → gone |
-//! | scheduled | the parked key `jobs_scheduled/ID` if it was added with a delay, or `jobs_scheduled/NAME` if it was snoozed | its time comes, or `make_due` → waiting; `cancel` → gone |
+//! | waiting | `jobs/ID`, or a parked key that is due | `claim` → running; `bury` → dead if no attempt is left; `park` → retrying if a later attempt has crashed; `cancel` → cancelled |
+//! | running | `jobs/ID`, and `claims/ID` on the worker's lease | `finish` → finished; `cancel` → cancelled; `give_back` → waiting; `park` → retrying or scheduled; `mark_failed` → retrying; `bury` → dead; the lease expires → waiting |
+//! | retrying | the parked key `jobs-failed/NAME`; or `jobs/ID`, and `claims/ID` with the value `failed` | its time comes, the lease expires, or `make_due` → waiting; `cancel` → cancelled |
+//! | scheduled | the parked key `jobs_scheduled/ID` if it was added with a delay, or `jobs_scheduled/NAME` if it was snoozed | its time comes, or `make_due` → waiting; `cancel` → cancelled |
 //! | dead | `dead/ID` | `revive` → waiting; `discard` → gone |
+//! | finished, cancelled | `finished/ID` or `cancelled/ID` ([`Record`]), with an entry in `expiry/` ([`Expiry`]); no key unless the id has a period | `expire` → gone |
 //!
 //! The job's value is stored in exactly one of `jobs/ID`, a parked key (see below) and `dead/ID`. Two more keys describe
 //! a job without affecting its state. `tries/ID` counts its attempts and names its parked key ([`Tries`]). `why/ID`
 //! records its last failure ([`LastFailure`]) until it is claimed again. Idle workers queue for the watch lock, which is
-//! named `turn`.
+//! named `turn`. While `jobs-paused` exists, every claim fails.
+//!
+//! A job's key is stored in `keys/HASH` ([`KeyEntry`]), from the put until the job is gone. An entry whose job is gone anyway counts as
+//! absent.
 //!
 //! An import, `del` or `mv` can leave any other combination of keys. [`JobKeys::state`] resolves these by precedence: a
-//! claim on a lease, then `jobs/ID`, then a parked key, then `dead/ID`. A claim without a lease counts as expired, and
+//! claim on a lease, then `jobs/ID`, then a parked key, then `dead/ID`, then a record. A claim without a lease counts as expired, and
 //! `tries/ID` or `why/ID` alone is not a job.
 //!
 //! Workers remove duplicates as they find them: `claim` deletes the parked key that `tries/ID` names, and `merge` removes
@@ -34,6 +39,8 @@
 //! instead of `mark_failed`. If its claim expires, it does wait in `jobs/`, where the finder looks for it separately.
 
 mod candidate;
+mod id;
+mod record;
 mod span;
 mod state;
 mod transitions;
@@ -44,6 +51,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use kvdb_core::for_recipes::{is_hex, is_job_id, microseconds, unix_microseconds};
 
 pub(super) use self::candidate::{Candidate, HurriedJob};
+pub use self::id::Priority;
+pub(super) use self::id::{IdOptions, kept_for, key_hash};
+pub(super) use self::record::{Expiry, KeyEntry, Record, Tombstone};
 pub(super) use self::span::Span;
 pub use self::state::JobState;
 pub(super) use self::state::{Claim, JobKeys};
@@ -52,12 +62,16 @@ pub(super) use self::values::{FailedAttempt, LastFailure, Tries};
 
 /// The bounds of all names that a queue writes.
 pub(super) const FIRST_NAME: &str = "0";
-pub(super) const AFTER_ALL_NAMES: &str = "g";
+pub(super) const AFTER_ALL_NAMES: &str = "m";
+
+/// Sorts after every name that begins with a time.
+const AFTER_ALL_TIMES: &str = "g";
 
 /// The length of the time at the start of a name.
 const TIME_DIGITS: usize = 16;
 
 const WATCH_LOCK: &str = "turn";
+const PAUSE: &str = "jobs-paused";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Directory {
@@ -68,20 +82,40 @@ pub(super) enum Directory {
     Scheduled,
     Dead,
     Reasons,
+    Finished,
+    Cancelled,
+    Expiry,
+    Keys,
 }
 
 impl Directory {
     /// The directories that store job values.
     const WITH_JOBS: [Self; 4] = [Self::Jobs, Self::Failed, Self::Scheduled, Self::Dead];
 
-    const ALL: [Self; 7] =
-        [Self::Jobs, Self::Claims, Self::Tries, Self::Failed, Self::Scheduled, Self::Dead, Self::Reasons];
+    pub(super) const WITH_UNFINISHED_JOBS: [Self; 3] = [Self::Jobs, Self::Failed, Self::Scheduled];
+
+    const ALL: [Self; 11] = [
+        Self::Jobs,
+        Self::Claims,
+        Self::Tries,
+        Self::Failed,
+        Self::Scheduled,
+        Self::Dead,
+        Self::Reasons,
+        Self::Finished,
+        Self::Cancelled,
+        Self::Expiry,
+        Self::Keys,
+    ];
 
     /// Returns whether a queue writes keys with such a name in this directory.
     pub(super) fn accepts(self, name: &str) -> bool {
         match self {
             Self::Failed | Self::Scheduled => JobName::parse(name).is_some(),
             Self::Jobs | Self::Claims | Self::Tries | Self::Dead | Self::Reasons => is_job_id(name),
+            Self::Finished | Self::Cancelled => is_job_id(name) && kept_for(name).is_some(),
+            Self::Expiry => Expiry::parse(name).is_some(),
+            Self::Keys => name.len() == id::HASH_DIGITS && is_hex(name),
         }
     }
 
@@ -94,6 +128,10 @@ impl Directory {
             Self::Scheduled => "jobs_scheduled",
             Self::Dead => "dead",
             Self::Reasons => "why",
+            Self::Finished => "finished",
+            Self::Cancelled => "cancelled",
+            Self::Expiry => "expiry",
+            Self::Keys => "keys",
         }
     }
 }
@@ -147,6 +185,20 @@ impl<'a> Layout<'a> {
         format!("{}/{WATCH_LOCK}", self.queue)
     }
 
+    pub(super) fn pause(self) -> String {
+        format!("{}/{PAUSE}", self.queue)
+    }
+
+    /// Returns the beginnings of all keys whose changes can give an idle worker a job.
+    pub(super) fn waking_prefixes(self) -> [String; 2] {
+        [format!("{}/{}", self.queue, Directory::Jobs.name()), self.prefix(Directory::Claims)]
+    }
+
+    /// Returns the id of the job whose record is stored under `key`.
+    pub(super) fn id_of_record(self, key: &str) -> Option<&str> {
+        self.name_in(Directory::Finished, key).or_else(|| self.name_in(Directory::Cancelled, key))
+    }
+
     /// Returns a claim key that belongs to no job, for checking permissions and size limits.
     pub(super) fn sample_claim(self) -> String {
         self.key(Directory::Claims, "0")
@@ -168,8 +220,8 @@ impl<'a> Layout<'a> {
     }
 }
 
-/// Returns a name that sorts after the names of all jobs that are due by `now + pause`.
-pub(super) fn name_after(now: SystemTime, pause: Duration) -> String {
+/// Returns a time that sorts after every name that begins with a time up to `now + pause`.
+fn name_after(now: SystemTime, pause: Duration) -> String {
     format!("{:016x}", unix_microseconds(now).saturating_add(microseconds(pause)).saturating_add(1))
 }
 
@@ -185,24 +237,37 @@ pub(super) struct JobName<'a> {
 impl<'a> JobName<'a> {
     /// Returns `None` for a foreign name.
     pub(super) fn parse(name: &'a str) -> Option<Self> {
-        let time = |digits| u64::from_str_radix(digits, 16).ok().filter(|_| is_hex(digits)).map(Duration::from_micros);
-        let (due, rest) = name.split_at_checked(TIME_DIGITS)?;
-        let due = UNIX_EPOCH.checked_add(time(due)?)?;
+        let priority = Priority::of(name);
+        let (due, rest) = split_time(name.strip_prefix(priority.prefix())?)?;
         if is_job_id(name) {
             return Some(Self { id: name, due, pause: None });
         }
         let (pause, id) = rest.strip_prefix('.')?.split_once('.')?;
-        is_job_id(id).then_some(Self { id, due, pause: Some(time(pause)?) })
+        (is_job_id(id) && Priority::of(id) == priority).then_some(Self { id, due, pause: Some(parse_duration(pause)?) })
     }
 
     fn format(id: &str, now: SystemTime, pause: Duration) -> String {
-        format!("{}.{:x}.{id}", name_after(now, pause), microseconds(pause))
+        format!("{}.{:x}.{id}", Priority::of(id).name_after(now, pause), microseconds(pause))
     }
 }
 
-/// Returns the name of the queue in which `key` stores a job's value, or `None` for any other key.
+fn parse_duration(digits: &str) -> Option<Duration> {
+    u64::from_str_radix(digits, 16).ok().filter(|_| is_hex(digits)).map(Duration::from_micros)
+}
+
+/// Splits a name into the time at its start and the rest.
+fn split_time(name: &str) -> Option<(SystemTime, &str)> {
+    let (time, rest) = name.split_at_checked(TIME_DIGITS)?;
+    Some((UNIX_EPOCH.checked_add(parse_duration(time)?)?, rest))
+}
+
+/// Returns the name of the queue in which `key` stores a job's value, a record or a pause, or `None` for any other key.
 pub(super) fn queue_of(key: &str) -> Option<&str> {
-    let (path, _name) = key.rsplit_once('/')?;
+    let (path, name) = key.rsplit_once('/')?;
+    if name == PAUSE {
+        return Some(path);
+    }
     let (queue, _directory) = path.rsplit_once('/')?;
-    Layout { queue }.job_name(key).map(|_| queue)
+    let layout = Layout { queue };
+    layout.job_name(key).or_else(|| layout.id_of_record(key)).map(|_| queue)
 }

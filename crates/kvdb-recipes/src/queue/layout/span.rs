@@ -8,7 +8,7 @@ use kvdb_core::{Handle, KvPair, Kvdb as _, ListOptions, Listing, Pages, Result, 
 
 use super::Layout;
 
-/// If foreign keys have filled a limited listing, the next one asks for this many times as many keys.
+/// If unwanted keys have filled a limited listing, the next one asks for this many times as many keys.
 const GROWTH: usize = 16;
 
 /// The half-open key range `start..end`.
@@ -47,25 +47,35 @@ impl Span<'_> {
 
     pub(in crate::queue) async fn first_keys(&self, kv: &Handle, count: usize) -> Result<Vec<String>> {
         let list = |limit| self.listing(kv, with!(ListOptions::default(), limit, keys_only = true));
-        self.first(count, |limit| list(Some(limit)).map_ok(|listing| listing.names), String::as_str).await
+        self.first(count, |limit| list(Some(limit)).map_ok(|listing| listing.names), |key| self.layout.owns(key)).await
     }
 
     pub(in crate::queue) async fn first_pairs(&self, kv: &Handle, count: usize) -> Result<Vec<KvPair>> {
+        self.first_pairs_where(kv, count, |_| true).await
+    }
+
+    pub(in crate::queue) async fn first_pairs_where(
+        &self,
+        kv: &Handle,
+        count: usize,
+        is_wanted: impl Fn(&KvPair) -> bool,
+    ) -> Result<Vec<KvPair>> {
         let list = |limit| self.listing(kv, with!(ListOptions::default(), limit));
-        self.first(count, |limit| list(Some(limit)).map_ok(|listing| listing.pairs), |pair| &pair.key).await
+        let is_wanted = |pair: &KvPair| self.layout.owns(&pair.key) && is_wanted(pair);
+        self.first(count, |limit| list(Some(limit)).map_ok(|listing| listing.pairs), is_wanted).await
     }
 
     async fn first<T, F: Future<Output = Result<Vec<T>>>>(
         &self,
         count: usize,
         list: impl Fn(usize) -> F,
-        key: fn(&T) -> &str,
+        is_wanted: impl Fn(&T) -> bool,
     ) -> Result<Vec<T>> {
         let mut limit = count;
         loop {
             let mut items = list(limit).await?;
             let reaches_the_end = items.len() < limit;
-            items.retain(|item| self.layout.owns(key(item)));
+            items.retain(&is_wanted);
             if reaches_the_end || items.len() >= count {
                 items.truncate(count);
                 return Ok(items);

@@ -1,15 +1,16 @@
 //! Derives the state of a job from its keys.
 
-use std::fmt;
 use std::time::SystemTime;
 
 use kvdb_core::for_recipes::is_job_id;
 use kvdb_core::{Compare, Handle, KvPair, KvdbExt as _, Result, Revision, txn};
 
-use super::{Directory, JobName, Layout, Tries};
+use super::values::shortened;
+use super::{Directory, JobName, Layout, Record, Tries, kept_for};
 
 /// The state of a job in a [`Queue`](crate::Queue). It is displayed as its name in lower case.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, derive_more::Display)]
+#[display(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum JobState {
     /// The job is due, and no worker has it. This includes a retry whose time has come.
@@ -23,9 +24,19 @@ pub enum JobState {
     Scheduled,
     /// The job was dead-lettered.
     Dead,
+    /// A worker has finished the job, and [its record](crate::Queue::keep_finished) is still kept.
+    Finished,
+    /// The job was cancelled, and [its record](crate::Queue::keep_finished) is still kept.
+    Cancelled,
 }
 
 impl JobState {
+    /// Returns whether the job is finished, cancelled or dead, so that no worker will run it.
+    #[must_use]
+    pub const fn has_ended(self) -> bool {
+        matches!(self, Self::Dead | Self::Finished | Self::Cancelled)
+    }
+
     /// Derives the state of a job that is not dead from its claim and from the `key` that stores its value.
     pub(in crate::queue) fn of(layout: Layout<'_>, key: &str, claim: Option<Claim>, now: SystemTime) -> Self {
         let is_due = layout.parked_name(key).and_then(JobName::parse).is_none_or(|name| name.due <= now);
@@ -36,18 +47,6 @@ impl JobState {
             Some(Claim::Restored) | None if layout.name_in(Directory::Failed, key).is_some() => Self::Retrying,
             Some(Claim::Restored) | None => Self::Scheduled,
         }
-    }
-}
-
-impl fmt::Display for JobState {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(match self {
-            Self::Waiting => "waiting",
-            Self::Running => "running",
-            Self::Retrying => "retrying",
-            Self::Scheduled => "scheduled",
-            Self::Dead => "dead",
-        })
     }
 }
 
@@ -63,8 +62,17 @@ pub(in crate::queue) enum Claim {
 }
 
 impl Claim {
-    /// The value of a [`Claim::Failed`]. Other claims are empty.
+    /// The value of a [`Claim::Failed`]. Other claims are `by WORKER`, or empty.
     pub(super) const FAILED: &str = "failed";
+
+    /// Returns the value of a claim by this worker.
+    pub(super) fn by(worker: &str) -> String {
+        format!("by {}", shortened(worker))
+    }
+
+    pub(in crate::queue) fn worker(pair: &KvPair) -> Option<&str> {
+        pair.text()?.strip_prefix("by ").filter(|_| Self::of(pair) == Self::Held)
+    }
 
     pub(in crate::queue) fn of(pair: &KvPair) -> Self {
         match pair.lease {
@@ -79,7 +87,7 @@ impl Claim {
 #[derive(Debug, Default)]
 pub(in crate::queue) struct JobKeys {
     pub(super) id: String,
-    claim: Option<KvPair>,
+    pub(in crate::queue) claim: Option<KvPair>,
     tries: Option<Tries>,
     job: Option<KvPair>,
     /// The parked key of a job that was added with a delay.
@@ -88,6 +96,9 @@ pub(in crate::queue) struct JobKeys {
     /// The parked key that `tries` names.
     parked: Option<KvPair>,
     pub(in crate::queue) why: Option<KvPair>,
+    finished: Option<KvPair>,
+    cancelled: Option<KvPair>,
+    pub(in crate::queue) key_entry: Option<KvPair>,
 }
 
 impl JobKeys {
@@ -102,24 +113,30 @@ impl JobKeys {
         }
         let keys = Self::DIRECTORIES.map(|directory| layout.key(directory, id));
         let why = layout.key(Directory::Reasons, id);
-        let mut parked_key = None;
+        let record = |directory| kept_for(id).map(|_| layout.key(directory, id));
+        let mut optional = [None, record(Directory::Finished), record(Directory::Cancelled), layout.key_entry_of(id)];
         loop {
-            let reply = keys
-                .iter()
-                .chain([&why])
-                .chain(&parked_key)
-                .fold(kv.txn(), |reads, key| reads.then(txn::get(key)))
-                .await?;
+            let wanted = keys.iter().chain([&why]).chain(optional.iter().flatten());
+            let reply = wanted.fold(kv.txn(), |reads, key| reads.then(txn::get(key))).await?;
             let mut pairs = reply.results.iter().map(|result| result.pair().cloned());
-            let [claim, tries, job, delayed, dead, why, parked] = std::array::from_fn(|_| pairs.next().flatten());
+            let [claim, tries, job, delayed, dead, why] = std::array::from_fn(|_| pairs.next().flatten());
+            let [parked, finished, cancelled, key_entry] =
+                optional.each_ref().map(|key| key.as_ref().and_then(|_| pairs.next().flatten()));
             let tries = tries.map(|pair| Tries::read(layout, &pair));
             let named = tries.as_ref().and_then(Tries::parked_key).map(str::to_owned);
             let named = named.filter(|named| !keys.contains(named));
-            if named == parked_key {
-                return Ok(Self { id: id.to_owned(), claim, tries, job, delayed, dead, parked, why });
+            let [parked_key, ..] = &mut optional;
+            if named == *parked_key {
+                let id = id.to_owned();
+                return Ok(Self { id, claim, tries, job, delayed, dead, parked, why, finished, cancelled, key_entry });
             }
-            parked_key = named;
+            *parked_key = named;
         }
+    }
+
+    /// Returns the job's record, unless its period is over.
+    pub(in crate::queue) fn record(&self, now: SystemTime) -> Option<Record> {
+        Record::read(self.finished.as_ref().or(self.cancelled.as_ref())?, now)
     }
 
     /// Returns the key that stores the job's value, ignoring `dead/ID`.
@@ -134,7 +151,9 @@ impl JobKeys {
             Some(copy) => Some(JobState::of(layout, &copy.key, claim, now)),
             // The job's key was deleted, but its worker still has the value.
             None if claim == Some(Claim::Held) => Some(JobState::Running),
-            None => self.dead.as_ref().map(|_| JobState::Dead),
+            None if self.dead.is_some() => Some(JobState::Dead),
+            None if self.finished.is_some() => self.record(now).map(|_| JobState::Finished),
+            None => self.record(now).map(|_| JobState::Cancelled),
         }
     }
 

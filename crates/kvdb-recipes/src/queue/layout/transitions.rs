@@ -3,12 +3,16 @@
 //! If the job is running, the transition is fenced by its claim. If the job is waiting, the transition checks that no
 //! worker has claimed it since it was read. A full store must still run transitions, or it could never drain.
 
+use std::collections::HashSet;
 use std::time::{Duration, SystemTime};
 
 use kvdb_core::for_recipes::{nested, with};
 use kvdb_core::{Bytes, Compare, Fence, KvPair, Lease, LeaseId, Txn, TxnOp, TxnReply, TxnResult, txn};
 
-use super::{Candidate, Claim, Directory, FailedAttempt, HurriedJob, JobKeys, JobName, JobState, Layout, Tries};
+use super::{
+    Candidate, Claim, Directory, Expiry, FailedAttempt, HurriedJob, JobKeys, JobName, JobState, KeyEntry, Layout,
+    Record, Tombstone, Tries,
+};
 
 /// The most bytes of results that a job may add to a full store when it finishes.
 const MOST_RESULT_BYTES: usize = 4096;
@@ -57,10 +61,10 @@ impl Layout<'_> {
     }
 
     /// Waiting → running. A parked job moves to `jobs/`. The reply is a [`ClaimReply`].
-    pub(in crate::queue) fn claim(self, job: &Candidate, lease: &LeaseId) -> Txn {
+    pub(in crate::queue) fn claim(self, job: &Candidate, lease: &LeaseId, worker: &str) -> Txn {
         let key = |directory| self.key(directory, &job.id);
         let mut then = vec![
-            txn::put(key(Directory::Claims), "").lease(lease),
+            txn::put(key(Directory::Claims), Claim::by(worker)).lease(lease),
             txn::put(key(Directory::Tries), Tries::of_claimed_job(job.attempts() + 1)),
         ];
         then.push(match job.parked_value() {
@@ -74,9 +78,11 @@ impl Layout<'_> {
         let otherwise = if job.is_likely_free {
             Vec::new()
         } else {
-            vec![txn::get(key(Directory::Claims)), txn::get(key(Directory::Tries))]
+            vec![txn::get(key(Directory::Claims)), txn::get(key(Directory::Tries)), txn::get(self.pause())]
         };
-        with!(transition(), when = self.is_waiting(job), then, otherwise)
+        let mut when = self.is_waiting(job);
+        when.push(txn::absent(self.pause()));
+        with!(transition(), when, then, otherwise)
     }
 
     /// Applies the writes of [`Layout::park`] or [`Layout::bury`] to an unclaimed job.
@@ -105,27 +111,35 @@ impl Layout<'_> {
         vec![txn::absent(self.key(Directory::Claims, &job.id)), txn::present(job.key(self)), is_unchanged]
     }
 
-    /// Running → gone.
-    pub(in crate::queue) fn finish(self, id: &str) -> Vec<TxnOp> {
+    /// Deletes the keys of a running job.
+    fn remove(self, id: &str) -> Vec<TxnOp> {
         [Directory::Jobs, Directory::Tries, Directory::Claims]
             .map(|directory| txn::delete(self.key(directory, id)))
             .into()
     }
 
+    /// Running → finished.
+    fn finish(self, id: &str, record: &Record) -> Vec<TxnOp> {
+        let mut writes = self.remove(id);
+        writes.extend(self.record(Directory::Finished, id, record));
+        writes
+    }
+
     /// Like [`Layout::finish`], but also writes the job's results. A full store accepts only small results.
-    pub(in crate::queue) fn finish_with(self, id: &str, fence: Fence, results: Vec<TxnOp>) -> Txn {
+    pub(in crate::queue) fn finish_with(self, id: &str, fence: Fence, record: &Record, results: Vec<TxnOp>) -> Txn {
         let puts = results.iter().filter(|op| matches!(op, TxnOp::Put { .. }));
-        let added: usize = puts.map(|put| put.key().len() + put.value_bytes()).sum();
-        let mut writes = self.finish(id);
+        let added = puts.map(|put| put.key().len() + put.value_bytes()).chain(record.result.iter().map(Bytes::len));
+        let allow_when_full = added.sum::<usize>() <= MOST_RESULT_BYTES;
+        let mut writes = self.finish(id, record);
         writes.extend(results);
-        with!(Self::move_running(fence, writes), allow_when_full = added <= MOST_RESULT_BYTES)
+        with!(Self::move_running(fence, writes), allow_when_full)
     }
 
     /// Like [`Layout::finish`], but for a batch, where a lost fence must not fail the other jobs. Read the reply with
     /// [`has_finished`].
-    pub(in crate::queue) fn finish_in_batch(self, id: &str, fence: Fence, may_have_finished: bool) -> Txn {
-        let otherwise = Vec::from_iter(may_have_finished.then(|| txn::get(self.key(Directory::Tries, id))));
-        with!(transition(), when = vec![fence.into()], then = self.finish(id), otherwise)
+    pub(in crate::queue) fn finish_in_batch(self, id: &str, fence: Fence, record: &Record, is_repeated: bool) -> Txn {
+        let otherwise = Vec::from_iter(is_repeated.then(|| txn::get(self.key(Directory::Tries, id))));
+        with!(transition(), when = vec![fence.into()], then = self.finish(id, record), otherwise)
     }
 
     /// Running → waiting. The job keeps its position, and only its earlier `attempts` count.
@@ -180,7 +194,7 @@ impl Layout<'_> {
 
     /// Running → dead.
     pub(in crate::queue) fn bury(self, id: &str, value: Bytes, failure: FailedAttempt<'_>) -> Vec<TxnOp> {
-        let mut writes = self.finish(id);
+        let mut writes = self.remove(id);
         writes.extend([txn::put(self.key(Directory::Dead, id), value), self.why(id, failure, None)]);
         writes
     }
@@ -200,9 +214,16 @@ impl Layout<'_> {
         with!(transition(), when, then = vec![txn::delete(&claim.key)])
     }
 
-    /// Waiting, retrying or scheduled → gone.
-    pub(in crate::queue) fn cancel(self, job: &JobKeys) -> Txn {
-        let mut then = self.finish(&job.id);
+    /// Any unfinished state → cancelled. A running job leaves a [`Tombstone`] for its worker.
+    pub(in crate::queue) fn cancel(self, job: &JobKeys, now: SystemTime) -> Txn {
+        let key = |directory| self.key(directory, &job.id);
+        let mut then = vec![txn::delete(key(Directory::Jobs)), txn::delete(key(Directory::Claims))];
+        match job.claim.as_ref().filter(|claim| Claim::of(claim) == Claim::Held) {
+            Some(claim) => then.extend(self.put_tombstone(&job.id, claim.modified_index, now)),
+            None => then.push(txn::delete(key(Directory::Tries))),
+        }
+        let record = Record { at: now, attempts: job.attempts(), result: None };
+        then.extend(self.record(Directory::Cancelled, &job.id, &record));
         then.extend(job.parked_keys().map(txn::delete));
         then.extend(job.why.iter().filter(|_| job.dead.is_none()).map(|why| txn::delete(&why.key)));
         with!(transition(), when = job.unchanged(self), then)
@@ -230,8 +251,39 @@ impl Layout<'_> {
     /// Dead → gone.
     pub(in crate::queue) fn discard(self, id: &str) -> Txn {
         let dead = self.key(Directory::Dead, id);
-        let then = vec![txn::delete(&dead), txn::delete(self.key(Directory::Reasons, id))];
+        let mut then = vec![txn::delete(&dead), txn::delete(self.key(Directory::Reasons, id))];
+        then.extend(self.key_entry_of(id).map(txn::delete));
         with!(transition(), when = vec![txn::present(dead)], then)
+    }
+
+    /// Finished or cancelled → gone, for each of these keys in `expiry/`. It fails if another worker has begun with the same keys.
+    ///
+    /// `shared` has the present pairs of their [`Layout::shared_key`]s, which are deleted unless they have another use by now.
+    pub(in crate::queue) fn expire(self, keys: &[String], shared: &[KvPair]) -> Txn {
+        let mut expire = with!(transition(), when = Vec::from_iter(keys.first().map(txn::present)));
+        for key in keys {
+            let Some(expiry @ Expiry { directory, id, .. }) = self.expiry(key) else { continue };
+            expire.then.push(txn::delete(key));
+            expire.then.extend((directory != Directory::Tries).then(|| txn::delete(self.key(directory, id))));
+            let is_own = |pair: &&KvPair| match directory {
+                Directory::Tries => Tombstone::read(pair).is_some(),
+                _ => KeyEntry::read(pair).is_some_and(|entry| entry.id == id),
+            };
+            let name = self.shared_key(expiry);
+            if let Some(pair) = shared.iter().find(|pair| Some(&pair.key) == name.as_ref()).filter(is_own) {
+                expire.when.push(txn::modified(&pair.key).eq(pair.modified_index));
+                expire.then.push(txn::delete(&pair.key));
+            }
+        }
+        // An import can make a job end twice, which gives its record two entries.
+        let mut deleted = HashSet::new();
+        expire.then.retain(|delete| deleted.insert(delete.key().to_owned()));
+        expire
+    }
+
+    /// Applies writes that need no condition.
+    pub(in crate::queue) fn write(writes: Vec<TxnOp>) -> Txn {
+        with!(transition(), then = writes)
     }
 }
 
@@ -259,6 +311,8 @@ pub(in crate::queue) enum ClaimReply<'a> {
         claim: &'a KvPair,
         value: Bytes,
     },
+    /// The queue is paused.
+    Paused,
     /// The job is already claimed.
     Claimed,
     /// The job is unclaimed, but its key is gone or its `tries` differ from what the worker assumed.
@@ -278,8 +332,9 @@ impl<'a> ClaimReply<'a> {
                 let value = job.parked_value().unwrap_or(&stored.pair()?.value).clone();
                 Some(Self::Won { claim: claim.pair()?, value })
             }
-            (false, [TxnResult::Get(Some(_)), _tries]) => Some(Self::Claimed),
-            (false, [_claim, tries]) => {
+            (false, [_claim, _tries, TxnResult::Get(Some(_))]) => Some(Self::Paused),
+            (false, [TxnResult::Get(Some(_)), _tries, _pause]) => Some(Self::Claimed),
+            (false, [_claim, tries, _pause]) => {
                 Some(Self::Unclaimed { tries: tries.pair().map(|pair| Tries::read(layout, pair)) })
             }
             (false, []) if job.is_likely_free => Some(Self::Unexplained),
@@ -289,7 +344,7 @@ impl<'a> ClaimReply<'a> {
 }
 
 /// Returns whether the reply to [`Layout::finish_in_batch`] shows that this request or an earlier one has finished the
-/// job. Otherwise, the job is lost.
+/// job. Otherwise, the job is lost or cancelled.
 pub(in crate::queue) fn has_finished(reply: &TxnReply) -> bool {
     let has_no_tries = matches!(reply.results.as_slice(), [TxnResult::Get(None)]);
     reply.succeeded || has_no_tries

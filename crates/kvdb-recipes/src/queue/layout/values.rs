@@ -121,7 +121,7 @@ impl FailedAttempt<'_> {
 }
 
 /// Cuts the middle out of a long reason, because a chain of errors has its cause last.
-fn shortened(reason: &str) -> String {
+pub(super) fn shortened(reason: &str) -> String {
     let length = reason.chars().count();
     if length <= REASON_CHARS {
         return reason.to_owned();

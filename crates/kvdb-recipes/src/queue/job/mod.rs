@@ -1,17 +1,20 @@
 //! A claimed job, and the ways in which an attempt can end.
 
+mod cancellation;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_core::future::BoxFuture;
-use kvdb_core::for_recipes::HeldKey;
-use kvdb_core::{ErrorKind, Fence, KvdbExt, Result, Retry, Txn, TxnOp, TxnReply};
+use kvdb_core::for_recipes::{HeldKey, to_json};
+use kvdb_core::{Error, ErrorKind, Fence, IntoValue, Result, Retry, Txn, TxnOp, TxnReply};
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use super::Queue;
-use super::layout::{Candidate, Directory, FailedAttempt, HurriedJob, Layout, Parking, Pause, has_finished};
+use super::layout::{Candidate, Directory, FailedAttempt, HurriedJob, Layout, Parking, Pause, Record, has_finished};
 use super::leases::{self, ClaimLease};
 use super::outcome::{DROPPED, Outcome, OutcomeReporter, log_if_failed, report_buried};
 use crate::decoding::reads_value;
@@ -79,6 +82,9 @@ pub struct Job {
     has_ended: AtomicBool,
     /// Whether a write that ends the claim had an unknown outcome.
     is_in_doubt: AtomicBool,
+    is_cancelled: AtomicBool,
+    /// When the job was last known not to be cancelled.
+    confirmed: Mutex<Instant>,
 }
 
 /// The job as it was claimed. Every transition uses this, because the app can change the public fields.
@@ -119,6 +125,8 @@ impl Job {
             hurried: candidate.hurried(queue.layout()).map(Box::new),
             has_ended: AtomicBool::new(false),
             is_in_doubt: AtomicBool::new(false),
+            is_cancelled: AtomicBool::new(false),
+            confirmed: Mutex::new(Instant::now()),
         }
     }
 
@@ -154,6 +162,7 @@ impl Job {
         self.outcome.report(outcome);
         *self.last_try.0.lock() = None;
         self.has_ended.store(true, Ordering::Release);
+        self.queue.shared.sweeper.note_job(&self.queue, &self.claimed.id);
         if !matches!(outcome, Outcome::GivenBack) || self.hurried.is_some() {
             self.queue.shared.finder.forget(self.queue.layout().key(Directory::Jobs, &self.claimed.id));
         }
@@ -174,6 +183,9 @@ impl Job {
         match written {
             Ok(_) => {}
             Err(error) if error == ErrorKind::LockLost && self.has_ended_its_claim(outcome).await => {}
+            Err(_) if self.is_cancelled() => {
+                return Err(Error::new(ErrorKind::LockLost, "the job was cancelled").with_key(self.claimed.id.as_str()));
+            }
             Err(error) => {
                 if error == ErrorKind::LockLost {
                     self.mark_lost();
@@ -185,30 +197,37 @@ impl Job {
         Ok(())
     }
 
-    /// Returns whether an earlier write whose reply was lost has removed the claim. Other workers never remove a claim
+    /// Returns whether an earlier write whose reply was lost has removed the claim. Only that or a cancellation removes a claim
     /// from a live lease.
     async fn has_ended_its_claim(&self, outcome: Outcome<'_>) -> bool {
-        if !self.is_in_doubt() || self.lease.kept.is_lost() || self.claim.has_lapsed() {
+        if self.lease.kept.is_lost() || self.claim.has_lapsed() {
             return false;
         }
         // The claim wrote `tries/ID`. Every way of ending the claim, except expiry, deletes or rewrites that key.
-        match self.queue.kv.get(&self.queue.layout().key(Directory::Tries, &self.claimed.id)).await {
+        let has_ended = match self.read_tries().await {
             Ok(Some(tries)) => !outcome.removes_the_job() && tries.modified_index != self.fence.token(),
             tries => tries.is_ok(),
-        }
+        };
+        has_ended && self.is_in_doubt() && self.would_see_tombstone()
+    }
+
+    fn record(&self, result: Option<Bytes>) -> Record {
+        Record { at: self.queue.now(), attempts: self.claimed.attempt, result }
     }
 
     /// Returns the transaction that finishes the job as a part of a batch.
     pub(super) fn finish_step(&self) -> Txn {
-        self.queue.layout().finish_in_batch(&self.claimed.id, self.fence(), self.is_in_doubt())
+        self.queue.layout().finish_in_batch(&self.claimed.id, self.fence(), &self.record(None), self.is_in_doubt())
     }
 
-    /// Records the reply to [`Job::finish_step`]. If this returns `Ok`, the job is either finished or lost.
-    pub(super) fn note_finish(&self, reply: Result<TxnReply>) -> Result<()> {
+    /// Records the reply to [`Job::finish_step`]. If this returns `Ok`, the job is finished, cancelled or lost.
+    pub(super) async fn note_finish(&self, reply: Result<TxnReply>) -> Result<()> {
         self.note_doubt(&reply);
         if has_finished(&reply?) {
             self.note_end(Outcome::Finished);
         } else {
+            // Boxed, because it is seldom needed.
+            Box::pin(self.check_for_cancellation()).await;
             self.mark_lost();
         }
         Ok(())
@@ -219,9 +238,10 @@ impl Job {
         self.valid_until().is_some() || self.is_in_doubt()
     }
 
-    pub(super) async fn remove(&self, results: Vec<TxnOp>) -> Result<()> {
-        self.commit_end(self.queue.layout().finish_with(&self.claimed.id, self.fence(), results), Outcome::Finished)
-            .await
+    /// Finishes the job, with a `result` for its record and further `writes`.
+    pub(super) async fn remove(&self, result: Option<Bytes>, writes: Vec<TxnOp>) -> Result<()> {
+        let finish = self.queue.layout().finish_with(&self.claimed.id, self.fence(), &self.record(result), writes);
+        self.commit_end(finish, Outcome::Finished).await
     }
 
     pub(super) async fn bury(&self, reason: &str) -> Result<()> {
@@ -258,18 +278,24 @@ impl Job {
         }
         self.outcome.report(failed);
         let Self { queue, claimed: ClaimedJob { id, attempt, .. }, .. } = self;
-        if queue.is_supervised || self.hurried.is_some() {
+        let is_parked = queue.is_supervised || self.hurried.is_some();
+        let written = if is_parked {
             let length = if queue.is_supervised {
                 queue.retry_policy().pause_after(*attempt, queue.kv.engine().random())
             } else {
                 self.lease.kept.ttl
             };
-            let parked = self.end(self.parking(*attempt, Pause::Backoff { length, reason }), failed).await;
-            log_if_failed(&parked, "park", queue, id);
+            self.end(self.parking(*attempt, Pause::Backoff { length, reason }), failed).await
         } else {
             let then = queue.layout().mark_failed(id, &self.lease.kept, self.failure(reason));
-            let mark = Layout::move_running(self.fence(), then);
-            log_if_failed(&queue.commit(mark).await, "mark_failed", queue, id);
+            let marked = queue.commit(Layout::move_running(self.fence(), then)).await;
+            if marked.as_ref().is_err_and(|error| *error == ErrorKind::LockLost) {
+                self.check_for_cancellation().await;
+            }
+            marked.map(drop)
+        };
+        if !self.is_cancelled() {
+            log_if_failed(&written, if is_parked { "park" } else { "mark_failed" }, queue, id);
         }
         Ok(false)
     }
@@ -277,7 +303,7 @@ impl Job {
     /// Removes the job from the queue.
     ///
     /// # Errors
-    /// Returns `LockLost` if this worker has lost the job, in which case another worker may have it. If the outcome is
+    /// Returns `LockLost` if the job was cancelled, or if this worker has lost it and another may have it. If the outcome is
     /// unknown, the job may run again. See also the [common errors](kvdb_core::Kvdb#errors).
     ///
     /// # Cancel safety
@@ -309,7 +335,29 @@ impl Job {
     /// If the outcome is unknown, either both the removal and the writes took effect, or neither did. After any error,
     /// the job is retried unless they took effect.
     pub async fn finish_with(self, results: impl IntoIterator<Item = TxnOp>) -> Result<()> {
-        self.remove(results.into_iter().collect()).await.map(|()| self.keep_lease())
+        self.remove(None, results.into_iter().collect()).await.map(|()| self.keep_lease())
+    }
+
+    /// Removes the job, and stores `result` in its record for [`Queue::wait`] and [`Queue::job`].
+    ///
+    /// If the job's producer has not set [`keep_finished`](Queue::keep_finished), the result is discarded.
+    ///
+    /// # Errors
+    /// Returns the same errors as [`Job::finish_with`].
+    pub async fn finish_with_result(self, result: impl IntoValue + Send) -> Result<()> {
+        self.remove(Some(result.into_value()), Vec::new()).await.map(|()| self.keep_lease())
+    }
+
+    /// Like [`Job::finish_with_result`], but serializes the result as JSON.
+    ///
+    /// # Errors
+    /// Returns `Serialization` if the result cannot be serialized as JSON. Otherwise, it fails like [`Job::finish_with`].
+    pub fn finish_with_value<T: serde::Serialize + ?Sized>(
+        self,
+        result: &T,
+    ) -> impl Future<Output = Result<()>> + Send {
+        let result = to_json(result);
+        async move { self.finish_with_result(result?).await }
     }
 
     /// Ends this attempt because the work has failed.
@@ -366,14 +414,22 @@ impl Job {
         self.lease.kept.revoke_on_drop(true);
     }
 
-    /// Resolves when another worker may receive the job, for example because the store has been unreachable for too long.
+    /// Resolves when the job is [cancelled](Queue::cancel_running) or another worker may receive it, for example because the
+    /// store has been unreachable for too long.
     pub async fn lost(&self) {
         tokio::select! {
             biased;
             () = self.lease.kept.lost() => {}
             () = self.claim.until_lost() => {}
+            () = self.until_cancelled() => {}
         }
         self.mark_lost();
+    }
+
+    /// Returns whether the job is lost or cancelled, as far as this process knows.
+    #[must_use]
+    pub fn is_lost(&self) -> bool {
+        self.valid_until().is_none()
     }
 
     /// Returns the earliest time at which the claim on this job can expire, or `None` if the job has been lost.
@@ -384,7 +440,8 @@ impl Job {
     #[must_use]
     pub fn valid_until(&self) -> Option<std::time::Instant> {
         let deadline = self.claim.valid_until(self.lease.kept.valid_until()?.into());
-        (!self.claim.is_lost() && !self.queue.kv.engine().is_closed()).then(|| deadline.into_std())
+        let is_lost = self.claim.is_lost() || self.is_cancelled() || self.queue.kv.engine().is_closed();
+        (!is_lost).then(|| deadline.into_std())
     }
 
     /// Returns a fence for writes that must not happen once the job has been lost.
