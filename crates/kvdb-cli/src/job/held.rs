@@ -53,9 +53,15 @@ impl Held for &Job {
         Job::valid_until(self)
     }
 
+    /// No other worker ever gets a cancelled job, so its command has the whole grace period.
+    fn reserved_until(&self) -> Option<Instant> {
+        self.is_cancelled().then(|| Instant::now() + std::time::Duration::from_hours(24))
+    }
+
     async fn lost(&mut self) -> Failure {
         Job::lost(self).await;
-        Error::new(ErrorKind::LockLost, "another worker may have the job").into()
+        let message = if self.is_cancelled() { "the job was cancelled" } else { "another worker may have the job" };
+        Error::new(ErrorKind::LockLost, message).into()
     }
 }
 

@@ -51,11 +51,11 @@ fn a_failed_job_keeps_its_delay_when_its_worker_ends() {
     let stats = kvdb.run(&["queue", "stats", "mail", "--json"]).json();
     let expected = json!({
         "name": "mail", "waiting": 0, "claimed": 1, "dead": 0, "retrying": 1, "scheduled": 0,
-        "oldest_due": null, "oldest_age_ms": null,
+        "oldest_due": null, "oldest_age_ms": null, "running": 0, "paused": false,
     });
     assert_eq!(stats, expected);
-    let ran = kvdb.run(&["queue", "stats"]);
-    assert!(ran.out.contains("RETRYING") && ran.err.contains("are retried after the TTL"), "{ran:?}");
+    let table = kvdb.ok(&["queue", "stats"]);
+    assert!(table.contains("RUNNING") && table.contains("RETRYING"), "{table}");
 }
 
 #[test]

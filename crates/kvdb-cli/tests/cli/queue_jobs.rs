@@ -129,3 +129,64 @@ fn a_job_that_cannot_be_written_stays_in_the_queue_and_the_error_names_tmpdir() 
     let script = r#"printf '%s ' "$KVDB_JOB_ATTEMPT"; cat"#;
     assert_eq!(kvdb.ok(&["queue", "work", "mail", "--until-empty", "--", "sh", "-c", script]), "1 hello");
 }
+
+#[test]
+fn a_job_with_options_is_added_once_and_awaited() {
+    let kvdb = Kvdb::with_store();
+    let put = ["queue", "put", "mail", "job", "--key", "welcome/7", "--priority", "high", "--keep-finished", "1h"];
+    let id = kvdb.ok(&put).trim().to_owned();
+    assert_eq!(kvdb.run(&["queue", "wait", "mail", &id, "--timeout", "200ms"]).code, 5);
+    let mut waiting = kvdb.start(&["--json", "queue", "wait", "mail", &id]);
+    kvdb.ok(&["queue", "work", "mail", "--count", "1", "--", "true"]);
+    let job: serde_json::Value = serde_json::from_str(&waiting.line()).unwrap();
+    assert_eq!([&job["state"], &job["key"], &job["priority"]], ["finished", "welcome/7", "high"]);
+    assert_eq!(kvdb.ok(&put).trim(), id);
+    assert_eq!(kvdb.ok(&["queue", "wait", "mail", &id]), "");
+    assert!(kvdb.ok(&["queue", "ls", "mail", &id]).contains("welcome/7"));
+    assert_eq!(kvdb.run(&["queue", "cancel", "mail", &id]).code, 4);
+    assert_eq!(kvdb.run(&["queue", "wait", "mail", "unknown"]).code, 3);
+    assert_eq!(kvdb.run(&["queue", "put", "mail", "job", "--key", ""]).code, 2);
+}
+
+#[test]
+fn cancelling_a_running_job_ends_its_command_but_not_the_worker() {
+    let kvdb = Kvdb::with_store();
+    let id = kvdb.ok(&["queue", "put", "mail", "600", "--keep-finished", "1h"]).trim().to_owned();
+    kvdb.ok(&["queue", "put", "mail", "0"]);
+    let mut worker = kvdb.start(&[
+        "queue",
+        "work",
+        "mail",
+        "--",
+        "sh",
+        "-c",
+        "trap 'echo TERM; exit' TERM; read s; echo $s; sleep $s & wait",
+    ]);
+    assert_eq!(worker.line().trim(), "600");
+    assert!(kvdb.ok(&["queue", "ls", "mail", "--state", "running"]).contains(" process "));
+    assert!(kvdb.run(&["queue", "cancel", "mail", &id]).err.contains("--running"));
+    kvdb.ok(&["queue", "cancel", "mail", &id, "--running"]);
+    assert_eq!([worker.line().trim(), worker.line().trim()], ["TERM", "0"]);
+    let waited = kvdb.run(&["queue", "wait", "mail", &id]);
+    assert!(waited.code == 4 && waited.err.contains("cancelled"), "{waited:?}");
+}
+
+#[test]
+fn jobs_are_retried_and_cancelled_by_their_state_during_a_pause() {
+    let kvdb = Kvdb::with_store();
+    let stats = |field: &str| kvdb.run(&["--json", "queue", "stats", "mail"]).json()[field].clone();
+    kvdb.ok(&["queue", "pause", "mail"]);
+    assert_eq!(kvdb.run(&["--json", "queue", "stats"]).json()["paused"], true);
+    for _ in 0..2 {
+        kvdb.ok(&["queue", "put", "mail", "job", "--delay", "1h"]);
+    }
+    kvdb.ok(&["queue", "retry", "mail", "--state", "scheduled"]);
+    kvdb.ok(&["queue", "put", "mail", "job", "--delay", "1h"]);
+    assert!(kvdb.run(&["queue", "cancel", "mail", "--state", "waiting"]).err.contains("--yes"));
+    assert!(kvdb.run(&["queue", "work", "mail", "--until-empty", "--", "true"]).err.contains("is paused"));
+    assert_eq!(stats("waiting"), 2);
+    kvdb.ok(&["queue", "cancel", "mail", "--state", "waiting", "--yes"]);
+    assert_eq!([stats("waiting"), stats("scheduled")], [0, 1]);
+    assert_eq!(kvdb.ok(&["queue", "resume", "mail"]), "mail is resumed\n");
+    assert_eq!(kvdb.ok(&["queue", "resume", "mail"]), "mail was not paused\n");
+}

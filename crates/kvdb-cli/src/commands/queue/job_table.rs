@@ -3,7 +3,7 @@
 use unicode_width::{UnicodeWidthChar as _, UnicodeWidthStr as _};
 
 use crate::layout::{table, terminal_width};
-use crate::output::for_stdout;
+use crate::output::{for_stdout, inline};
 
 const HEAD: [&str; 6] = ["ID", "STATE", "DUE", "ATTEMPTS", "REASON", "VALUE"];
 
@@ -16,8 +16,9 @@ const BORDERS: usize = 3 * HEAD.len() + 1;
 const LEAST_ROOM: usize = 40;
 
 /// Formats one job as one line per field, followed by an empty line.
-pub(super) fn details(row: Row) -> String {
-    HEAD.iter().zip(row).map(|(title, text)| format!("{title:<9} {text}\n")).collect()
+pub(super) fn details(row: Row, key: Option<&str>) -> String {
+    let key = key.map(|key| ("KEY", inline(key.as_bytes()).into_owned()));
+    HEAD.into_iter().zip(row).chain(key).map(|(title, text)| format!("{title:<9} {text}\n")).collect()
 }
 
 /// Returns a table of jobs. On a terminal, their reasons and values are shortened to its width.

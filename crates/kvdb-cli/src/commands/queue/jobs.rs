@@ -1,10 +1,11 @@
 //! `kvdb queue ls`, `retry`, `cancel` and `drop`.
 
+use std::cmp::Reverse;
 use std::collections::HashSet;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::Args;
-use clap::builder::{PossibleValuesParser, TypedValueParser as _};
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 use kvdb::prelude::*;
 use kvdb::recipes::{JobInfo, JobState, Queue};
 use serde_json::json;
@@ -15,8 +16,15 @@ use crate::key;
 use crate::output::{self, Output, note};
 
 /// Ordered as jobs usually progress, so that a job that advances during a listing is found in its later state.
-const STATES: [JobState; 5] =
-    [JobState::Scheduled, JobState::Waiting, JobState::Running, JobState::Retrying, JobState::Dead];
+const STATES: [JobState; 7] = [
+    JobState::Scheduled,
+    JobState::Waiting,
+    JobState::Running,
+    JobState::Retrying,
+    JobState::Dead,
+    JobState::Finished,
+    JobState::Cancelled,
+];
 
 /// Times from the year 10000 onwards cannot be formatted as RFC 3339.
 const YEAR_10000: Duration = Duration::from_secs(253_402_300_800);
@@ -29,15 +37,28 @@ pub(super) struct List {
     #[arg(value_name = "ID", conflicts_with_all = ["state", "limit"])]
     ids: Vec<String>,
     /// Only the jobs in this state; can be repeated
-    #[arg(long, value_parser = PossibleValuesParser::new(["waiting", "running", "retrying", "scheduled", "dead"]).try_map(state))]
+    #[arg(long, value_parser = states(&["waiting", "running", "retrying", "scheduled", "dead", "finished", "cancelled"]))]
     state: Vec<JobState>,
     /// The most jobs to print
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
     limit: u32,
 }
 
-fn state(name: String) -> Result<JobState, String> {
-    STATES.into_iter().find(|state| state.to_string() == name).ok_or(name)
+/// Returns a parser for the states with these names.
+pub(super) fn states(names: &'static [&'static str]) -> impl TypedValueParser<Value = JobState> {
+    PossibleValuesParser::new(names)
+        .try_map(|name| STATES.into_iter().find(|state| state.to_string() == name).ok_or(name))
+}
+
+/// Returns the ids of all jobs in these states.
+pub(super) async fn ids_in(queue: &Queue, states: &[JobState]) -> Result<Vec<String>> {
+    let mut ids = Vec::new();
+    for state in STATES.into_iter().filter(|state| states.contains(state)) {
+        ids.extend(queue.jobs(state, usize::MAX).await?.into_iter().map(|job| job.id));
+    }
+    let mut listed = HashSet::new();
+    ids.retain(|id| listed.insert(id.clone()));
+    Ok(ids)
 }
 
 impl List {
@@ -48,7 +69,7 @@ impl List {
                 let job = queue.job(id).await?.ok_or_else(|| no_job(id))?;
                 out.print(
                     || as_json(&job),
-                    || job_table::details(as_row(&job, output::inline(&job.value).into_owned())),
+                    || job_table::details(as_row(&job, |value| output::inline(value).into_owned()), job.key.as_deref()),
                 )
             };
             return for_each_job(&self.ids, show).await;
@@ -61,10 +82,15 @@ impl List {
         // If a job changed state during the listing, show it once, in the state that was read last.
         let mut listed = HashSet::new();
         let mut jobs: Vec<JobInfo> = jobs.into_iter().rev().filter(|job| listed.insert(job.id.clone())).collect();
-        jobs.sort_by_cached_key(|job| (job.state == JobState::Dead, job.due.is_none(), job.due, job.id.clone()));
+        jobs.sort_by_cached_key(|job| {
+            let ending = job.state.has_ended().then_some(job.state != JobState::Dead);
+            let is_later = matches!(job.state, JobState::Retrying | JobState::Scheduled);
+            let priority = (!is_later).then_some(job.priority);
+            (ending, Reverse(priority), job.due.is_none(), job.due, job.id.clone())
+        });
         let has_more = jobs.len() > limit;
         jobs.truncate(limit);
-        let rows = jobs.iter().map(|job| as_row(job, output::brief(&job.value)));
+        let rows = jobs.iter().map(|job| as_row(job, output::brief));
         out.list(jobs.iter().map(as_json), || job_table::fitted(rows))?;
         if has_more {
             note(&format!("there are more jobs than these {limit}; raise --limit, or choose a --state"));
@@ -73,7 +99,7 @@ impl List {
     }
 }
 
-fn as_json(job: &JobInfo) -> serde_json::Value {
+pub(super) fn as_json(job: &JobInfo) -> serde_json::Value {
     json!({
         "id": job.id,
         "state": job.state.to_string(),
@@ -82,10 +108,16 @@ fn as_json(job: &JobInfo) -> serde_json::Value {
         "failed_at": job.failed_at.and_then(rfc3339),
         "reason": job.reason,
         "value": output::value_json(&job.value),
+        "priority": job.priority.to_string(),
+        "key": job.key,
+        "worker": job.worker,
+        "ended_at": job.ended_at.and_then(rfc3339),
+        "result": job.result.as_deref().map(output::value_json),
     })
 }
 
-fn as_row(job: &JobInfo, value: String) -> job_table::Row {
+/// A finished job's result takes the place of its value.
+fn as_row(job: &JobInfo, show: fn(&[u8]) -> String) -> job_table::Row {
     let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
     let due = job.due.map(|due| match due.elapsed() {
         Ok(age) => format!("{} ago", rounded(age)),
@@ -93,11 +125,14 @@ fn as_row(job: &JobInfo, value: String) -> job_table::Row {
     });
     [
         key::shown(&job.id).into_owned(),
-        job.state.to_string(),
+        job.worker.as_ref().map_or_else(
+            || job.state.to_string(),
+            |worker| format!("{} on {}", job.state, output::inline(worker.as_bytes())),
+        ),
         or_dash(due),
         or_dash(job.attempts.map(|attempts| attempts.to_string())),
         or_dash(job.reason.as_ref().map(|reason| output::inline(reason.as_bytes()).into_owned())),
-        value,
+        show(job.result.as_ref().unwrap_or(&job.value)),
     ]
 }
 
@@ -169,6 +204,7 @@ pub(super) async fn retry(queue: &Queue, id: &str) -> Result<&'static str> {
             None => return Err(no_job(id)),
             Some(JobState::Waiting) => "the job is already due, and is waiting for a worker",
             Some(JobState::Running) => "the job is running now",
+            Some(JobState::Finished | JobState::Cancelled) => "the job has ended, and only its record is left",
             // The job has just failed, so try again.
             Some(_) => continue,
         };
@@ -176,11 +212,20 @@ pub(super) async fn retry(queue: &Queue, id: &str) -> Result<&'static str> {
     }
 }
 
-pub(super) async fn cancel(queue: &Queue, id: &str) -> Result<&'static str> {
-    while !queue.cancel(id).await? {
+/// Like [`retry`], for a job that was chosen by its state. If it has left that state since, it needs no retry.
+pub(super) async fn retry_unless_moved(queue: &Queue, id: &str) -> Result<&'static str> {
+    retry(queue, id)
+        .await
+        .or_else(|error| if error == ErrorKind::NotFound { Ok("needs no retry any more") } else { Err(error) })
+}
+
+pub(super) async fn cancel(queue: &Queue, id: &str, stops_running: bool) -> Result<&'static str> {
+    while !if stops_running { queue.cancel_running(id).await? } else { queue.cancel(id).await? } {
         let message = match queue.job(id).await?.map(|job| job.state) {
             None => return Err(no_job(id)),
-            Some(JobState::Running) => "the job is running; cancel it again if this attempt fails",
+            Some(JobState::Cancelled) => break,
+            Some(JobState::Finished) => "the job has finished",
+            Some(JobState::Running) if !stops_running => "the job is running; add --running to stop it",
             Some(JobState::Dead) => "the job is dead; delete it with `kvdb queue drop`",
             // The job has just failed or been returned to the queue, so try again.
             Some(_) => continue,

@@ -1,38 +1,46 @@
 mod job_table;
 mod jobs;
+mod put;
+mod wait;
 mod work;
 
 use std::io::IsTerminal as _;
-use std::path::Path;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use kvdb::prelude::*;
-use kvdb::recipes::{self, DeadJob, QueueStats};
+use kvdb::recipes::{self, DeadJob, JobState, QueueStats};
 use serde_json::json;
+use tokio::time::Instant;
 
-use self::jobs::{List, rfc3339};
+use self::jobs::{List, rfc3339, states};
+use self::put::Put;
+use self::wait::Wait;
 use self::work::Work;
 use crate::failure::Failure;
 use crate::layout::table;
 use crate::output::{self, Output, note};
 use crate::store::{Context, MissingFile, describe};
 use crate::terminal::confirm;
-use crate::{arguments, key, outage};
+use crate::{key, outage};
 
-/// Add jobs to a queue, work on them, and list, retry or cancel them
+/// Add jobs to a queue, work on them, and list, retry, cancel or pause them
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   kvdb queue put mail 'welcome user 7'
   kvdb queue put mail 'remind user 7' --delay 72h
+  kvdb queue put exports 7 --key export/7 --priority high --keep-finished 1h
+  kvdb queue wait exports ID
   kvdb queue work mail -- ./send.sh      the job is on its stdin
   kvdb queue work mail --until-empty --timeout 30s -- ./send.sh    for cron
   kvdb queue stats
   kvdb queue ls mail --state retrying    why they fail, and when they run again
   kvdb queue ls mail ID                  one job's whole reason and value
   kvdb queue retry mail ID
-  kvdb queue cancel mail ID
+  kvdb queue retry mail --state retrying
+  kvdb queue cancel mail ID --running
+  kvdb queue pause mail
   kvdb queue dead mail
   kvdb queue retry mail --all
   kvdb queue drop mail ID
@@ -44,7 +52,7 @@ command also gets KVDB_JOB_ID and KVDB_JOB_ATTEMPT.
 TERM, INT and HUP stop the worker. They reach the command, and unless it exits with 0 the job is given back without using up an attempt. \
 If the store cannot be reached, the command is ended as described in `kvdb lock --help`, before another worker can get the job.
 
-CLAIMED jobs run, or wait for their next attempt after a failure or a crash. RETRYING counts those whose work has failed. \
+RUNNING includes a job whose worker has died less than a TTL ago. RETRYING jobs wait for their next attempt after a failure. \
 SCHEDULED jobs are not due yet. OLDEST is how long the first waiting job has been due.")]
 pub(crate) struct Queue {
     #[command(subcommand)]
@@ -54,16 +62,9 @@ pub(crate) struct Queue {
 #[derive(Debug, Subcommand)]
 enum Action {
     /// Add a job and print its id
-    Put {
-        #[arg(value_parser = key::parse_non_empty)]
-        name: String,
-        /// The job; `-` reads it from stdin
-        #[arg(allow_negative_numbers = true)]
-        value: String,
-        /// Let the job be due after this time
-        #[arg(long, value_name = "DURATION", value_parser = arguments::duration)]
-        delay: Option<Duration>,
-    },
+    Put(Put),
+    /// Wait until a job has ended, and print its result
+    Wait(Wait),
     /// Run a command for each job
     Work(Work),
     /// Count the jobs of a queue, or of all that have some
@@ -80,13 +81,38 @@ enum Action {
     #[command(visible_alias = "list")]
     Ls(List),
     /// Run retrying or scheduled jobs now, and put dead jobs back into the queue
-    Retry(Chosen),
-    /// Remove jobs that are waiting, retrying or scheduled
+    Retry {
+        #[command(flatten)]
+        jobs: Chosen,
+        /// All jobs in this state; can be repeated
+        #[arg(long, group = "jobs", value_parser = states(&["retrying", "scheduled", "dead"]))]
+        state: Vec<JobState>,
+    },
+    /// Remove jobs that are waiting, retrying or scheduled; --state asks first
     Cancel {
         #[arg(value_parser = key::parse_non_empty)]
         name: String,
-        #[arg(required = true, value_name = "ID")]
+        #[arg(required_unless_present = "state", conflicts_with = "state", value_name = "ID")]
         ids: Vec<String>,
+        /// All jobs in this state; can be repeated
+        #[arg(long, value_parser = states(&["waiting", "running", "retrying", "scheduled"]))]
+        state: Vec<JobState>,
+        /// Also stop a job that is running; `--state running` implies this
+        #[arg(long)]
+        running: bool,
+        /// Do not ask
+        #[arg(long)]
+        yes: bool,
+    },
+    /// Stop all workers from starting jobs; running jobs finish, and jobs can still be added
+    Pause {
+        #[arg(value_parser = key::parse_non_empty)]
+        name: String,
+    },
+    /// End a pause
+    Resume {
+        #[arg(value_parser = key::parse_non_empty)]
+        name: String,
     },
     /// Delete dead jobs; --all asks first
     Drop {
@@ -99,30 +125,34 @@ enum Action {
 }
 
 #[derive(Debug, Args)]
+#[command(group = clap::ArgGroup::new("jobs").required(true))]
 struct Chosen {
     #[arg(value_parser = key::parse_non_empty)]
     name: String,
-    #[arg(required_unless_present = "all", conflicts_with = "all", value_name = "ID")]
+    #[arg(group = "jobs", value_name = "ID")]
     ids: Vec<String>,
     /// All dead jobs
-    #[arg(long)]
+    #[arg(long, group = "jobs")]
     all: bool,
 }
 
 impl Queue {
     pub(super) async fn run(self, context: &mut Context) -> Result<(), Failure> {
         context.coordinates = true;
-        if matches!(self.action, Action::Put { .. } | Action::Work(_)) {
+        // Here `--timeout` limits the whole wait, not each call.
+        let limit = context.timeout.take_if(|_| matches!(self.action, Action::Wait(_)));
+        let deadline = limit.and_then(|limit| Instant::now().checked_add(limit));
+        if matches!(self.action, Action::Put(_) | Action::Work(_)) {
             context.missing_file = MissingFile::Create;
         }
-        let is_patient = matches!(&self.action, Action::Work(work) if !work.until_empty || context.timeout.is_none());
-        context.outlasts_outages = is_patient;
-        let job = match &self.action {
-            Action::Put { name, value, .. } if value == "-" => super::put::read_value(Path::new("-"), name, context)?,
-            Action::Put { value, .. } => Bytes::from(value.clone()),
-            _ => Bytes::new(),
+        let is_patient = match &self.action {
+            Action::Work(work) => !work.until_empty || context.timeout.is_none(),
+            action => matches!(action, Action::Wait(_)),
         };
-        let kv = outage::open(context, if is_patient { Duration::MAX } else { Duration::ZERO }).await?;
+        context.outlasts_outages = is_patient;
+        let job = if let Action::Put(put) = &self.action { put.read_value(context)? } else { Bytes::new() };
+        let kv =
+            outage::open(context, if is_patient { limit.unwrap_or(Duration::MAX) } else { Duration::ZERO }).await?;
         let out = context.out;
         let place = describe(context.uri());
         let domain = key::shown(&kv.info().domain).into_owned();
@@ -132,8 +162,9 @@ impl Queue {
         let name = match &self.action {
             Action::Work(work) if work.until_empty && std::io::stderr().is_terminal() => Some(&work.name),
             Action::Stats { name: Some(name) } | Action::Dead { name } | Action::Cancel { name, .. } => Some(name),
+            Action::Pause { name } => Some(name),
             Action::Ls(list) => Some(&list.name),
-            Action::Retry(jobs) | Action::Drop { jobs, .. } => Some(&jobs.name),
+            Action::Retry { jobs, .. } | Action::Drop { jobs, .. } => Some(&jobs.name),
             _ => None,
         };
         if let Some(name) = name.filter(|_| !out.is_json()) {
@@ -144,10 +175,8 @@ impl Queue {
             }
         }
         match self.action {
-            Action::Put { name, delay, .. } => {
-                let id = recipes::Queue::new(kv, &name).after(delay.unwrap_or_default()).put(job).await?;
-                out.print(|| json!({ "id": id }), || id.clone())
-            }
+            Action::Put(put) => put.run(kv, job, out).await,
+            Action::Wait(wait) => wait.run(kv, deadline, out).await,
             Action::Work(work) => work.run(kv, context).await,
             Action::Stats { name } => stats(kv, name, &place, out).await,
             Action::Dead { name } => {
@@ -163,15 +192,44 @@ impl Queue {
                 }
                 jobs::change_each(kv, &name, &ids, jobs::discard, out).await
             }
-            Action::Retry(Chosen { name, all: true, .. }) => {
+            Action::Retry { jobs: Chosen { name, all: true, .. }, .. } => {
                 let ids = dead_ids(&recipes::Queue::new(kv, &name)).await?;
                 jobs::change_each(kv, &name, &ids, jobs::revive, out).await
             }
-            Action::Retry(Chosen { name, ids, .. }) => jobs::change_each(kv, &name, &ids, jobs::retry, out).await,
-            Action::Cancel { name, ids } => jobs::change_each(kv, &name, &ids, jobs::cancel, out).await,
+            Action::Retry { jobs: Chosen { name, ids, .. }, state } if state.is_empty() => {
+                jobs::change_each(kv, &name, &ids, jobs::retry, out).await
+            }
+            Action::Retry { jobs: Chosen { name, .. }, state } => {
+                let ids = jobs::ids_in(&recipes::Queue::new(kv, &name), &state).await?;
+                jobs::change_each(kv, &name, &ids, jobs::retry_unless_moved, out).await
+            }
+            Action::Cancel { name, mut ids, state, running, yes } => {
+                ids.extend(jobs::ids_in(&recipes::Queue::new(kv, &name), &state).await?);
+                if !state.is_empty() && !yes && !ids.is_empty() {
+                    confirm(
+                        &format!("cancel these jobs of `{}` ({})", key::shown(&name), ids.len()),
+                        "add --yes to do it",
+                    )?;
+                }
+                let running = running || state.contains(&JobState::Running);
+                jobs::change_each(kv, &name, &ids, async |queue, id| jobs::cancel(queue, id, running).await, out).await
+            }
+            Action::Pause { name } => set_paused(kv, &name, true, out).await,
+            Action::Resume { name } => set_paused(kv, &name, false, out).await,
             Action::Ls(list) => list.run(kv, out).await,
         }
     }
+}
+
+async fn set_paused(kv: &Handle, name: &str, is_paused: bool, out: Output) -> Result<(), Failure> {
+    let queue = recipes::Queue::new(kv, name);
+    let done = match (queue.is_paused().await?, is_paused) {
+        (_, true) => queue.pause().await.map(|()| "is paused; running jobs finish")?,
+        (true, false) => queue.resume().await.map(|()| "is resumed")?,
+        (false, false) => "was not paused",
+    };
+    let name = key::shown(name);
+    out.print(|| json!({ "name": name, "paused": is_paused }), || format!("{name} {done}"))
 }
 
 async fn dead_ids(queue: &recipes::Queue) -> Result<Vec<String>, Failure> {
@@ -189,10 +247,13 @@ fn print_dead(job: DeadJob, out: Output) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Returns whether a queue has jobs or idle workers.
+/// Returns whether a queue has jobs in any state, a pause, or idle workers.
 async fn is_in_use(kv: &Handle, name: &str) -> Result<bool, Error> {
-    let jobs = recipes::Queue::new(kv, name).stats().await?;
-    let has_jobs = jobs.waiting + jobs.claimed + jobs.scheduled + jobs.dead > 0;
+    let queue = recipes::Queue::new(kv, name);
+    let mut has_jobs = !queue.is_empty().await? || queue.is_paused().await?;
+    for state in [JobState::Dead, JobState::Finished, JobState::Cancelled] {
+        has_jobs = has_jobs || !queue.jobs(state, 1).await?.is_empty();
+    }
     // Idle workers always use this layout, regardless of the `lock_layout` option.
     Ok(has_jobs || kv.engine().lock_queue(&format!("{name}/turn"), kvdb::LockLayout::Kvdb).await? > 0)
 }
@@ -207,9 +268,10 @@ async fn stats(kv: &Handle, name: Option<String>, place: &str, out: Output) -> R
     }
     let mut rows = Vec::new();
     for name in &names {
-        let QueueStats { waiting, claimed, retrying, scheduled, dead, oldest_due, .. } =
+        let QueueStats { waiting, claimed, retrying, scheduled, dead, oldest_due, is_paused, .. } =
             recipes::Queue::new(kv, name).stats().await?;
         let name = key::shown(name);
+        let running = claimed - retrying;
         let age = oldest_due.map(|due| due.elapsed().unwrap_or_default());
         if out.is_json() {
             let json = json!({
@@ -221,18 +283,18 @@ async fn stats(kv: &Handle, name: Option<String>, place: &str, out: Output) -> R
                 "scheduled": scheduled,
                 "oldest_due": oldest_due.and_then(rfc3339),
                 "oldest_age_ms": age.map(output::milliseconds),
+                "running": running,
+                "paused": is_paused,
             });
             out.line(&json.to_string())?;
-        } else if retrying > 0 {
-            note(&format!(
-                "`{name}`: RETRYING jobs also count as CLAIMED; they failed, and are retried after the TTL or their backoff"
-            ));
         }
+        let paused = if is_paused { "yes" } else { "no" };
         let age = age.map_or_else(|| "-".to_owned(), jobs::rounded);
         rows.push(
-            [&name as &dyn ToString, &waiting, &claimed, &dead, &retrying, &scheduled, &age].map(ToString::to_string),
+            [&name as &dyn ToString, &waiting, &running, &dead, &retrying, &scheduled, &age, &paused]
+                .map(ToString::to_string),
         );
     }
-    let head = ["NAME", "WAITING", "CLAIMED", "DEAD", "RETRYING", "SCHEDULED", "OLDEST"];
+    let head = ["NAME", "WAITING", "RUNNING", "DEAD", "RETRYING", "SCHEDULED", "OLDEST", "PAUSED"];
     if out.is_json() { Ok(()) } else { out.line(&table(head, rows.into_iter())) }
 }

@@ -40,7 +40,7 @@ pub(super) struct Work {
     /// The time between TERM and KILL if the store cannot be reached [default: a quarter of the TTL]
     #[arg(long, value_name = "DURATION", value_parser = arguments::duration)]
     grace: Option<Duration>,
-    /// End when no job waits, runs at another worker or will be tried again, whatever is scheduled for later; with --timeout, also fail in an outage
+    /// End when no job waits, runs at another worker or will be tried again, whatever is scheduled for later, or when the queue is paused; with --timeout, also fail in an outage
     #[arg(long)]
     pub(super) until_empty: bool,
     /// At the first TERM or Ctrl-C, let the running job finish
@@ -99,7 +99,13 @@ impl Work {
     /// Waits for the next job, or returns `None` if the worker must exit. Fails in an outage unless `patient` is set.
     async fn next(&self, queue: &recipes::Queue, patient: bool, signals: &mut Signals) -> Result<Option<Job>, Failure> {
         let empty = async {
-            let has_jobs = async || queue.stats().await.map(|jobs| jobs.waiting + jobs.claimed > 0);
+            let has_jobs = async || {
+                let jobs = queue.stats().await?;
+                if jobs.is_paused {
+                    note(&format!("the queue `{}` is paused; `kvdb queue resume` ends that", key::shown(&self.name)));
+                }
+                Ok::<_, Error>(!jobs.is_paused && jobs.waiting + jobs.claimed > 0)
+            };
             // A patient worker can ignore errors here, because a permanent error also fails `queue.next()`.
             while has_jobs().await.or_else(|error| if patient { Ok(true) } else { Err(error) })? {
                 tokio::time::sleep(COUNT_EVERY).await;
@@ -166,7 +172,7 @@ impl Work {
                 }
             }
             Err(Failure::Store(lost)) => {
-                if command.was_cut_short {
+                if command.was_cut_short && !job.is_cancelled() {
                     kvdb::recipes::internal::abandon(job);
                     *is_abandoning = true;
                 }
