@@ -159,10 +159,29 @@ withStore("a job's value opens in full, and stays open during an update", async 
   assert.deepEqual([await page.locator("#queues b").count(), page.errors], [0, []]);
 });
 
-withStore("a running job says why it has no buttons", async (store) => {
-  store.run(["queue", "put", "mail", "hello"]);
+withStore("a running job names its worker, and is cancelled after a question", async (store) => {
+  store.run(["queue", "put", "mail", "hello", "--key", "<b>welcome/7", "--priority", "high", "--keep-finished", "1h"]);
   const page = await store.open(browser, `${await store.serve("--write")}#queues`);
   store.start(["queue", "work", "mail", "--", "sleep", "600"]);
   await button(page, "1 running").click();
-  await sees(page, "A running job can't be retried or cancelled");
+  await page.getByRole("row", { name: /high-\S+ Cancel <b>welcome\/7 .* process \d+/ }).waitFor();
+  await screenshot(page, "running");
+  assert.match(await answer(page, button(page, "Cancel"), true), /^Cancel the running job high-/);
+  await page.getByTitle("The cancelled jobs").click();
+  await page.getByRole("row", { name: /<b>welcome\/7 .* ago 1/ }).waitFor();
+  assert.deepEqual(page.errors, []);
+});
+
+withStore("a queue is paused and resumed, and its finished jobs are listed", async (store) => {
+  const id = store.run(["queue", "put", "mail", "hello", "--keep-finished", "1h"]).trim();
+  const page = await store.open(browser, `${await store.serve("--write")}#queues`);
+  const reader = await store.open(browser, `${await store.serve()}#queues`);
+  assert.match(await answer(page, button(page, "Pause"), true), /^Pause the queue mail\?/);
+  await reader.getByRole("row", { name: "mail 1 0 0 0 – paused" }).waitFor();
+  store.start(["queue", "work", "mail", "--", "true"]);
+  await answer(page, button(page, "Resume"), true);
+  await reader.getByTitle("The finished jobs").click();
+  await sees(reader, id);
+  await screenshot(reader, "finished");
+  assert.deepEqual([await button(reader, "Pause").count(), page.errors, reader.errors], [0, [], []]);
 });

@@ -128,6 +128,9 @@ withStore("requests without the token, from another site, or that write are refu
     [`${url}api/dead?key=a&id=1`, { method: "POST" }],
     [`${url}api/jobs?key=a&id=1`, { method: "POST" }],
     [`${url}api/jobs?key=a&id=1`, { method: "DELETE" }],
+    [`${url}api/job?key=a&id=1`, { method: "DELETE" }],
+    [`${url}api/pause?key=a`, { method: "POST" }],
+    [`${url}api/pause?key=a`, { method: "DELETE" }],
   ]) {
     assert.equal(await status(address, options), 403, `${address} ${JSON.stringify(options)}`);
   }
@@ -330,7 +333,7 @@ withStore("the jobs of each state are listed, retried and cancelled", async (sto
   store.start(["queue", "work", "mail", "--", "sleep", "600"]);
   await button(page, "1 running").click();
   await sees(page, failing);
-  assert.deepEqual([await button(page, "Cancel").count(), page.errors], [0, []]);
+  assert.deepEqual([await button(page, "Cancel").count(), page.errors], [1, []]);
 });
 
 withStore("10,000 locks have pages and a filter", async (store, context) => {

@@ -1,7 +1,7 @@
 // The view of queues and their jobs.
 
 import { bringIntoView, button, byId, call, dim, element, escaped, keyName, name, problem } from "./common.js";
-import { action, missingActions, moment, table, view } from "./tables.js";
+import { action, badge, missingActions, moment, table, view } from "./tables.js";
 
 /** The names of the queues. Finding them reads all names, so changes keep them up to date. */
 let queueNames;
@@ -16,6 +16,9 @@ let opened;
 let openJobs;
 /** Reads the queues again when the next job becomes due, which no watch reports. */
 let dueTimer;
+
+/** The states of a job that has left only its record. */
+const RECORD_STATES = ["finished", "cancelled"];
 
 /** A timer cannot wait much longer than 24 days. */
 const LONGEST_WAIT_MS = 3_600_000;
@@ -32,7 +35,11 @@ function jobActions(key, state, id) {
   const question = () => `Cancel the job ${id} of the queue ${key}? It is deleted, and no worker will run it.`;
   const cancel = action("Cancel", { id: `cancel:${id}`, className: "danger" }, { question, write: write("jobs", "DELETE"), refresh: showView });
   if (state === "dead") return [retry(() => `Put the dead job ${id} back into the queue ${key}? A worker will run it again.`, "dead")];
-  if (state === "running") return [];
+  if (state === "running") {
+    const question = () => `Cancel the running job ${id} of the queue ${key}? Its worker stops it, and it is not retried.`;
+    return [action("Cancel", { id: `cancel:${id}`, className: "danger" }, { question, write: write("job", "DELETE"), refresh: showView })];
+  }
+  if (RECORD_STATES.includes(state)) return [];
   if (state === "waiting") return [cancel];
   return [retry(() => `Run the job ${id} of the queue ${key} now, before its time?`, "jobs"), cancel];
 }
@@ -59,19 +66,37 @@ function jobValue({ key, values }, { id, value, cut: isCut, binary: isBinary }) 
 async function jobTable(list) {
   const { key, state } = list;
   const { jobs, more } = await (openJobs ??= call("jobs", { key, state }));
-  const row = ({ id, value, cut, binary, due, attempts, failed_at: failedAt, reason }) => [
-    element("span", { className: "holder job" }, keyName(id), ...jobActions(key, state, id)),
-    ...(state === "dead" ? [] : [moment(due)]),
-    String(attempts ?? "–"),
-    jobValue(list, { id, value, cut, binary }),
-    moment(failedAt),
-    reason ? name(reason) : "–",
-  ];
-  const head = ["Job", ...(state === "dead" ? [] : ["Due"]), "Attempts", "Value", "Failed", "Reason"];
+  const isRecord = RECORD_STATES.includes(state);
+  const optional = (text) => (text ? name(text) : "–");
+  const columns = [
+    { title: "Job", cell: ({ id }) => element("span", { className: "holder job" }, keyName(id), ...jobActions(key, state, id)) },
+    jobs.some((job) => job.key) && { title: "Key", cell: (job) => optional(job.key) },
+    state === "running" && { title: "Worker", cell: (job) => optional(job.worker) },
+    isRecord && { title: "Ended", cell: (job) => moment(job.ended_at) },
+    !isRecord && state !== "dead" && { title: "Due", cell: (job) => moment(job.due) },
+    { title: "Attempts", cell: (job) => String(job.attempts ?? "–") },
+    state !== "cancelled" && { title: isRecord ? "Result" : "Value", cell: (job) => jobValue(list, job) },
+    !isRecord && { title: "Failed", cell: (job) => moment(job.failed_at) },
+    !isRecord && { title: "Reason", cell: (job) => optional(job.reason) },
+  ].filter(Boolean);
+  const head = columns.map(({ title }) => title);
+  const row = (job) => columns.map(({ cell }) => cell(job));
   const title = element("h2", {}, `${state[0].toUpperCase()}${state.slice(1)} jobs of `, keyName(key));
   const rest = more && dim(`These are the first ${jobs.length}. `, name("kvdb queue ls"), " prints more.");
-  const missing = state === "running" ? dim("A running job can't be retried or cancelled.") : missingActions("retry or cancel jobs");
+  const missing = !isRecord && missingActions("retry or cancel jobs");
   return element("div", {}, title, missing, table(head, jobs.map(row)), rest);
+}
+
+/**
+ * Returns whether a queue is paused, with the button that changes it.
+ * @param {string} key
+ * @param {boolean} isPaused
+ */
+function pauseCell(key, isPaused) {
+  const question = () => (isPaused ? `Resume the queue ${key}?` : `Pause the queue ${key}? Running jobs finish, and no worker starts another one.`);
+  const write = () => call("pause", { key }, { method: isPaused ? "DELETE" : "POST" });
+  const toggle = action(isPaused ? "Resume" : "Pause", { id: `pause:${key}` }, { question, write, refresh: showView });
+  return element("span", { className: "holder" }, isPaused ? badge("paused", "bad") : "active", toggle);
 }
 
 /** The list that `queueTable` has last returned. A click during a read changes `opened` before the list is drawn. */
@@ -83,8 +108,11 @@ async function queueTable() {
   listed = undefined;
   let nextDueIn = LONGEST_WAIT_MS;
   const row = async (key) => {
-    const { waiting, claimed, retrying, scheduled, dead, next_due_in_ms: dueIn } = await call("queue", { key });
-    const counts = { waiting, running: claimed - retrying, retrying, scheduled, dead };
+    const { waiting, claimed, retrying, scheduled, dead, paused, next_due_in_ms: dueIn, ...records } = await call("queue", { key });
+    // Counting the records would read all their names, so these only say whether there are any.
+    const finished = Number(records.has_finished);
+    const cancelled = Number(records.has_cancelled);
+    const counts = { waiting, running: claimed - retrying, retrying, scheduled, dead, finished, cancelled };
     nextDueIn = Math.min(nextDueIn, dueIn ?? LONGEST_WAIT_MS);
     if (opened?.key === key && counts[opened.state] > 0) {
       listed = opened;
@@ -109,6 +137,8 @@ async function queueTable() {
       cell(claimed, opener("running", `${counts.running} running`), opener("retrying", `${retrying} retrying`, "bad")),
       cell(scheduled, opener("scheduled", String(scheduled))),
       cell(dead, opener("dead", String(dead), "bad")),
+      finished + cancelled > 0 ? cell(1, opener("finished", "finished"), opener("cancelled", "cancelled")) : "–",
+      pauseCell(key, paused),
     ];
   };
   const rows = await Promise.all([...names].sort().map(row));
@@ -116,7 +146,8 @@ async function queueTable() {
   dueTimer = setTimeout(showView, nextDueIn);
   if (rows.length === 0) return dim("No queue has jobs. ", name("kvdb queue put NAME VALUE"), " adds one.");
   const legend = dim("Click a count to list its jobs. A retrying job waits for its next attempt after a failure. A scheduled job is not due yet.");
-  return element("div", {}, table(["Name", "Waiting", "Claimed", "Scheduled", "Dead"], rows), legend, details && element("div", { id: "jobs" }, details));
+  const head = ["Name", "Waiting", "Started", "Scheduled", "Dead", "Records", "State"];
+  return element("div", {}, table(head, rows), legend, details && element("div", { id: "jobs" }, details));
 }
 
 const queues = view("queues", queueTable, () => {
@@ -126,13 +157,17 @@ const queues = view("queues", queueTable, () => {
 });
 
 /** A key that decides about the state of a job. The name of a parked job has its due time and its pause before the id. */
-const JOB_KEY = /^(?<queue>.*)\/(?<directory>jobs|jobs-failed|jobs_scheduled|claims|dead)\/(?:[0-9a-f]{16}\.[0-9a-f]+\.)?[0-9a-f]{16}-[0-9a-f]{8}$/;
+const JOB_KEY =
+  /^(?<queue>.*)\/(?:jobs-paused|(?<directory>jobs|jobs-failed|jobs_scheduled|claims|dead|finished|cancelled)\/(?:(?:high-|low-)?[0-9a-f]{16}\.[0-9a-f]+\.)?(?:high-|low-)?[0-9a-f]{16}-[0-9a-f]{8}(?:-[tk][0-9a-f]+)*)$/;
+
+/** These states have directories of their own. */
+const ENDINGS = ["dead", ...RECORD_STATES];
 
 /** @param {{ event: string, key?: string }[]} changes */
 export function update(changes) {
   const reloads = changes.some(({ event }) => event === "reload");
   const ofJobs = changes.flatMap(({ key }) => key?.match(JOB_KEY)?.groups ?? []);
-  const changesOpenJobs = ({ queue, directory }) => queue === opened?.key && (directory === "dead") === (opened.state === "dead");
+  const changesOpenJobs = ({ queue, directory }) => queue === opened?.key && ENDINGS.indexOf(directory) === ENDINGS.indexOf(opened.state);
   if (reloads) queueNames = undefined;
   if (reloads || ofJobs.some(changesOpenJobs)) openJobs = undefined;
   ofJobs.forEach(({ queue }) => queueNames?.add(queue));

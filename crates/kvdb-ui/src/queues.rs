@@ -35,12 +35,16 @@ pub(crate) async fn counts(State(app): AppState, Query(Named { key }): Query<Nam
         }
     }
     let next_due_in = due_times.iter().min().map(|due| due.duration_since(SystemTime::now()).unwrap_or_default());
+    let has_jobs = async |state| queue.jobs(state, 1).await.map(|jobs| !jobs.is_empty());
     Ok(Json(json!({
         "waiting": stats.waiting,
         "claimed": stats.claimed,
         "retrying": stats.retrying,
         "scheduled": stats.scheduled,
         "dead": stats.dead,
+        "has_finished": has_jobs(JobState::Finished).await?,
+        "has_cancelled": has_jobs(JobState::Cancelled).await?,
+        "paused": stats.is_paused,
         "next_due_in_ms": next_due_in.map(|time| time.as_secs_f64() * 1e3),
     })))
 }
@@ -52,14 +56,20 @@ pub(crate) struct Listed {
     state: String,
 }
 
-/// Returns a job's value. A binary value is escaped like a key, so that no byte is lost.
+/// Returns a job's value, or its result once it is finished.
+fn bytes_of(job: &JobInfo) -> &[u8] {
+    job.result.as_ref().unwrap_or(&job.value)
+}
+
+/// A binary value is escaped like a key, so that no byte is lost.
 fn text_of(job: &JobInfo) -> Cow<'_, str> {
-    str::from_utf8(&job.value).map_or_else(|_| escape(&from_bytes(&job.value)).into_owned().into(), Cow::Borrowed)
+    str::from_utf8(bytes_of(job)).map_or_else(|_| escape(&from_bytes(bytes_of(job))).into_owned().into(), Cow::Borrowed)
 }
 
 /// Returns the first `jobs` of a state, and whether there are `more`.
 pub(crate) async fn jobs(State(app): AppState, Query(Listed { key, state }): Query<Listed>) -> Reply {
-    let states = [JobState::Waiting, JobState::Running, JobState::Retrying, JobState::Scheduled, JobState::Dead];
+    use JobState::{Cancelled, Dead, Finished, Retrying, Running, Scheduled, Waiting};
+    let states = [Waiting, Running, Retrying, Scheduled, Dead, Finished, Cancelled];
     let state = states.into_iter().find(|known| known.to_string() == state);
     let state = state.ok_or_else(|| Error::invalid("this is not a state of a job"))?;
     let describe = |job: &JobInfo| {
@@ -68,11 +78,14 @@ pub(crate) async fn jobs(State(app): AppState, Query(Listed { key, state }): Que
             "id": escape(&job.id),
             "value": text.chars().take(SHOWN_CHARS).collect::<String>(),
             "cut": text.chars().nth(SHOWN_CHARS).is_some(),
-            "binary": str::from_utf8(&job.value).is_err(),
+            "binary": str::from_utf8(bytes_of(job)).is_err(),
             "due": milliseconds(job.due),
             "attempts": job.attempts,
             "failed_at": milliseconds(job.failed_at),
             "reason": job.reason,
+            "key": job.key,
+            "worker": job.worker,
+            "ended_at": milliseconds(job.ended_at),
         })
     };
     let jobs = Queue::new(&app.kv, &key.0).jobs(state, SHOWN_JOBS + 1).await?;
@@ -107,6 +120,21 @@ pub(crate) async fn make_due(State(app): AppState, Query(Chosen { key, id }): Qu
 pub(crate) async fn cancel(State(app): AppState, Query(Chosen { key, id }): Query<Chosen>) -> Reply {
     let is_done = Queue::new(&app.kv, &key.0).cancel(&id.0).await?;
     done_or_moved(is_done, "the job is running, has finished or is dead; nothing was removed", id)
+}
+
+pub(crate) async fn cancel_running(State(app): AppState, Query(Chosen { key, id }): Query<Chosen>) -> Reply {
+    let is_done = Queue::new(&app.kv, &key.0).cancel_running(&id.0).await?;
+    done_or_moved(is_done, "the job has already ended; nothing was removed", id)
+}
+
+pub(crate) async fn pause(State(app): AppState, Query(Named { key }): Query<Named>) -> Reply {
+    Queue::new(&app.kv, &key.0).pause().await?;
+    Ok(Json(Value::Null))
+}
+
+pub(crate) async fn resume(State(app): AppState, Query(Named { key }): Query<Named>) -> Reply {
+    Queue::new(&app.kv, &key.0).resume().await?;
+    Ok(Json(Value::Null))
 }
 
 fn done_or_moved(is_done: bool, message: &'static str, id: Name) -> Reply {
