@@ -1,5 +1,6 @@
 // A worker process of BullMQ or graphile-worker, with their default settings: `node worker.js URL QUEUE`.
 // `src/rows/queue/worker.rs` describes its commands.
+import { randomUUID } from "node:crypto";
 import process from "node:process";
 import { createInterface } from "node:readline";
 
@@ -10,6 +11,13 @@ const BULK = 1000;
 const [url, name] = process.argv.slice(2);
 const microseconds = () => Number(process.hrtime.bigint() / 1000n);
 const newJob = () => ({ at: String(microseconds()).padStart(JOB_BYTES - '{"at":""}'.length, "0") });
+
+/**
+ * Returns a job's key and priority, if this queue's jobs have them.
+ * @param {string} keyOption
+ * @param {number} number
+ */
+const jobOptions = (keyOption, number) => (name.startsWith("options") ? { [keyOption]: randomUUID(), priority: 1 + (number % 3) } : {});
 
 let since = microseconds();
 let jobs = 0;
@@ -31,7 +39,7 @@ async function bullmq() {
   return {
     async add(values) {
       queue ??= new Queue(name, { connection });
-      await queue.addBulk(values.map((data) => ({ name, data })));
+      await queue.addBulk(values.map((data, number) => ({ name, data, opts: jobOptions("jobId", number) })));
     },
     async addOne(data) {
       queue ??= new Queue(name, { connection });
@@ -52,7 +60,7 @@ async function graphileWorker() {
   return {
     async add(values) {
       utils ??= await makeWorkerUtils(options);
-      await utils.addJobs(values.map((payload) => ({ identifier: "work", payload })));
+      await utils.addJobs(values.map((payload, number) => ({ identifier: "work", payload, ...jobOptions("jobKey", number) })));
     },
     async addOne(payload) {
       utils ??= await makeWorkerUtils(options);

@@ -137,7 +137,7 @@ const REPORTED: Goal = Goal::of(Target::None);
 const BATCHED: [Goal; 2] = [at_least(3.0), WITHIN];
 const AHEAD: Goal = at_least(1.0);
 /// The median of the five ratios for a backlog should also reach 1.5.
-const QUEUE_GOALS: [Goal; 8] = [AHEAD, AHEAD, AHEAD, AHEAD, AHEAD, REPORTED, REPORTED, REPORTED];
+const QUEUE_GOALS: [Goal; 11] = [AHEAD, AHEAD, AHEAD, AHEAD, AHEAD, REPORTED, REPORTED, REPORTED, AHEAD, AHEAD, AHEAD];
 
 /// All rows, store by store.
 pub(crate) const ROWS: &[Row] = &[
@@ -337,7 +337,7 @@ pub(crate) const ROWS: &[Row] = &[
         name: "queue-redis",
         alias: None,
         server: QUEUE_SERVERS,
-        what: "a backlog with 1x1 to 16x8 workers, a burst, a series and a single job, against BullMQ; needs Node.js",
+        what: "a backlog with 1x1 to 16x8 workers, a burst, a series, a single job and job options, against BullMQ; needs Node.js",
         goals: &QUEUE_GOALS,
         open: built_with!("postgres", "redis" => queue::redis),
     },

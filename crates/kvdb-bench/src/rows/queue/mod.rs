@@ -35,6 +35,15 @@ const SHAPES: [(&str, Shape); 8] = [
     ("wait of a single job, 4x8", Shape { processes: 4, concurrency: 8, load: Load::Arrivals(1) }),
 ];
 
+/// In a queue whose name begins with this, each job has a key and one of three priorities.
+const WITH_OPTIONS: &str = "options";
+
+const SHAPES_WITH_OPTIONS: [(&str, Shape); 3] = [
+    ("drain jobs with keys and priorities, 1x8", Shape { processes: 1, concurrency: 8, load: Load::Backlog }),
+    ("drain jobs with keys and priorities, 1x64", Shape { processes: 1, concurrency: 64, load: Load::Backlog }),
+    ("drain jobs with keys and priorities, 4x8", Shape { processes: 4, concurrency: 8, load: Load::Backlog }),
+];
+
 pub(super) fn redis(setup: &Setup<'_>) -> Result<Vec<Pair>, Failure> {
     let script = install_peers(&setup.dir.join("peers"))?;
     let server = Redis::start(RedisSetup::default())?;
@@ -84,12 +93,14 @@ fn ours(store: &'static str, endpoint: String, server: impl Sized + 'static) -> 
 }
 
 fn pairs(ours: &Program, peer: &Program, against: &'static str) -> Vec<Pair> {
-    let pair = |(number, (what, shape))| Pair {
+    let pair = |queue: String, (what, shape)| Pair {
         what,
         against,
         window: WINDOW,
-        ours: Box::new(Fleet::new(ours, format!("queue{number}"), shape)),
-        raw: Box::new(Fleet::new(peer, format!("queue{number}"), shape)),
+        ours: Box::new(Fleet::new(ours, queue.clone(), shape)),
+        raw: Box::new(Fleet::new(peer, queue, shape)),
     };
-    SHAPES.into_iter().enumerate().map(pair).collect()
+    let plain = SHAPES.into_iter().enumerate().map(|(number, shape)| pair(format!("queue{number}"), shape));
+    let with_options = SHAPES_WITH_OPTIONS.into_iter().enumerate();
+    plain.chain(with_options.map(|(number, shape)| pair(format!("{WITH_OPTIONS}{number}"), shape))).collect()
 }

@@ -8,13 +8,15 @@ use std::future::ready;
 use std::io::Write as _;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use kvdb_core::backend::BackendFactory;
 use kvdb_core::{Error, Handle, Kvdb as _, KvdbExt as _, Options};
-use kvdb_recipes::{Queue, RunningJob};
+use kvdb_recipes::{Priority, Queue, RunningJob};
 use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
+use super::WITH_OPTIONS;
 use crate::rows::Failure;
 use crate::rows::keys::DOMAIN;
 
@@ -62,6 +64,9 @@ pub(crate) fn serve(arguments: &[String]) -> Result<(), Failure> {
     let mut worker = None;
     for line in std::io::stdin().lines() {
         match line?.split_whitespace().collect::<Vec<_>>()[..] {
+            ["add", jobs] if name.starts_with(WITH_OPTIONS) => {
+                runtime.block_on(add_with_options(&kv, name, jobs.parse()?))?
+            }
             ["add", jobs] => runtime.block_on(add(&kv, name, jobs.parse()?))?,
             ["add-each", jobs] => runtime.block_on(add_each(&kv, name, jobs.parse()?))?,
             ["start", concurrency] => {
@@ -96,6 +101,13 @@ async fn add(kv: &Handle, name: &str, mut left: usize) -> kvdb_core::Result<()> 
         left -= count;
     }
     Ok(())
+}
+
+async fn add_with_options(kv: &Handle, name: &str, jobs: usize) -> kvdb_core::Result<()> {
+    let queue = Queue::new(kv, name);
+    let priorities = [Priority::High, Priority::Normal, Priority::Low].into_iter().cycle().take(jobs);
+    let put = |priority| queue.with_key(rand::random::<u128>().to_string()).priority(priority).put(new_job());
+    stream::iter(priorities).map(put).buffer_unordered(BULK / 4).try_for_each(|_| ready(Ok(()))).await
 }
 
 async fn add_each(kv: &Handle, name: &str, jobs: usize) -> kvdb_core::Result<()> {
