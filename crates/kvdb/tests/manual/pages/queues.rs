@@ -377,129 +377,92 @@ mod unique_until_it_begins {
     }
 }
 
-mod unique {
-    use kvdb::prelude::*;
+mod results {
+    use anyhow::Context as _;
     use kvdb::recipes::{Queue, RunningJob};
+    use std::time::Duration;
 
-    /// Returns false if an export of this user is queued or running already.
-    async fn request_export(kv: &Handle, exports: &Queue, user: &str) -> kvdb::Result<bool> {
-        let marker = format!("exporting/{user}");
-        let add = kv.txn().when(txn::absent(&marker)).then(txn::put(&marker, "yes"));
-        Ok(add.then(exports.put_value_op(user)?).await?.succeeded)
+    /// Requests for the same report share one job, and then its result for an hour.
+    async fn export_url(exports: &Queue, report: u64) -> anyhow::Result<String> {
+        let new_job = exports.with_key(format!("report/{report}")).keep_finished(Duration::from_hours(1));
+        let id = new_job.put_value(&report).await?;
+        let ended = tokio::time::timeout(Duration::from_secs(60), exports.wait(&id)).await??;
+        let job = ended.context("the export's record has expired")?;
+        let url: Option<String> = job.result_value()?;
+        url.with_context(|| format!("the export is {}", job.state)) // cancelled or dead
     }
 
     async fn export(job: RunningJob) -> kvdb::Result<()> {
-        let user: String = job.json()?;
-        println!("exporting the data of {user}");
-        job.finish_with([txn::delete(format!("exporting/{user}"))]).await
+        let report: u64 = job.json()?;
+        let url = format!("https://example.com/exports/{report}.csv"); // upload the file here
+        job.finish_with_value(&url).await
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_user_has_one_job_until_it_is_finished() -> anyhow::Result<()> {
-        for profile in kvdb::sim::Profile::ALL {
-            let kv = kvdb::sim::Sim::like(*profile).client("a")?;
-            let exports = Queue::new(&kv, "exports");
-            let request = |user| request_export(&kv, &exports, user);
-            let (first, second) = tokio::try_join!(request("ann"), request("ann"))?;
-            assert!(first != second && request("bob").await?);
-            assert_eq!(exports.len().await?, 2);
-
-            exports.run_until(crate::pages::until(async || exports.is_empty().await), export).await?;
-            assert!(request("ann").await?);
-        }
-        Ok(())
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn it_runs_in_a_task_of_its_own() -> anyhow::Result<()> {
-        let kv = kvdb::sim::Sim::new().client("a")?;
-        let running = tokio::spawn(async move {
-            let exports = Queue::new(&kv, "exports");
-            request_export(&kv, &exports, "ann").await?;
-            exports.run_until(tokio::time::sleep(crate::pages::SECOND), export).await?;
-            kv.count("").await
-        });
-        assert_eq!(running.await??, 0);
-        Ok(())
-    }
-
-    #[test]
-    fn a_repeated_request_adds_one_job() {
-        crate::pages::with_crashes(async |trial| {
-            trial.run(async |kv| request_export(kv, &Queue::new(kv, "exports"), "ann").await).await?;
-            assert_eq!(Queue::new(&trial.observer, "exports").len().await?, 1);
-            Ok(())
-        });
-    }
-
-    #[test]
-    fn a_retry_finishes_the_job_and_allows_the_next_one() {
-        crate::pages::with_crashes(async |trial| {
-            let queue = |kv: &Handle| Queue::new(kv, "exports").tries(3);
-            let request = async || request_export(&trial.observer, &queue(&trial.observer), "ann").await;
-            request().await?;
-            trial.run(async |kv| queue(kv).run_until(trial.drained("exports"), export).await).await?;
-            assert!(request().await?);
-            Ok(())
-        });
-    }
-}
-
-mod priorities {
-    use kvdb::prelude::*;
-    use kvdb::recipes::{Queue, RunningJob};
-    use tokio_util::sync::CancellationToken;
-
-    async fn work<W>(kv: &Handle, stop: &CancellationToken, send: impl Fn(RunningJob) -> W) -> kvdb::Result<()>
-    where
-        W: Future<Output = anyhow::Result<()>>,
-    {
-        let urgent = Queue::new(kv, "urgent-mail").concurrency(8);
-        let bulk = Queue::new(kv, "bulk-mail").concurrency(2);
-        tokio::try_join!(urgent.run_until(stop.cancelled(), &send), bulk.run_until(stop.cancelled(), &send))?;
-        Ok(())
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn an_urgent_job_does_not_wait_for_the_backlog() -> anyhow::Result<()> {
+    async fn requests_share_a_job_and_its_result_for_an_hour() -> anyhow::Result<()> {
         use crate::pages::SECOND;
         use tokio::time::sleep;
 
-        let kv = kvdb::sim::Sim::new().client("a")?;
-        let bulk = Queue::new(&kv, "bulk-mail");
-        let urgent = Queue::new(&kv, "urgent-mail");
-        for _ in 0..100 {
-            bulk.put("news").await?;
+        for profile in kvdb::sim::Profile::ALL {
+            let sim = kvdb::sim::Sim::like(*profile);
+            let exports = Queue::new(&sim.client("a")?, "exports");
+            let runs = std::cell::Cell::new(0);
+            let counted = |job| {
+                runs.set(runs.get() + 1);
+                export(job)
+            };
+            let work = async { anyhow::Ok(exports.run_until(sleep(60 * SECOND), counted).await?) };
+            let (first, second, ()) = tokio::try_join!(export_url(&exports, 7), export_url(&exports, 7), work)?;
+            assert_eq!(first, "https://example.com/exports/7.csv");
+            assert_eq!(second, first);
+            assert_eq!(export_url(&exports, 7).await?, first);
+            assert_eq!(runs.get(), 1);
+
+            // The next request adds a job, and times out because no worker is left.
+            sleep(3600 * SECOND).await;
+            assert!(export_url(&exports, 7).await.unwrap_err().is::<tokio::time::error::Elapsed>());
+            assert_eq!(exports.len().await?, 1);
         }
-        let stop = CancellationToken::new();
-        let send = async |_| {
-            sleep(SECOND).await;
-            Ok(())
-        };
-        let check = async {
-            sleep(5 * SECOND).await;
-            urgent.put("your code").await?;
-            sleep(SECOND + SECOND / 10).await;
-            assert!(urgent.is_empty().await?);
-            assert!((85..95).contains(&bulk.len().await?));
-            stop.cancel();
-            Ok(())
-        };
-        tokio::try_join!(work(&kv, &stop, send), check)?;
+        Ok(())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_request_fails_if_its_running_job_is_cancelled() -> anyhow::Result<()> {
+        let sim = kvdb::sim::Sim::new();
+        let exports = Queue::new(&sim.client("a")?, "exports");
+        let producer = exports.clone();
+        let request = tokio::spawn(async move { export_url(&producer, 7).await });
+        let job = exports.next().await?;
+        assert!(exports.cancel_running(&job.id).await?);
+        assert_eq!(request.await?.unwrap_err().to_string(), "the export is cancelled");
         Ok(())
     }
 
     #[tokio::test(start_paused = true)]
     async fn it_runs_in_a_task_of_its_own() -> anyhow::Result<()> {
-        super::run_spawned("bulk-mail", |app| async move { Ok(work(&app.kv, &app.stop, |job| app.send(job)).await?) })
-            .await
+        super::run_spawned("exports", |app| async move {
+            Ok(Queue::new(&app.kv, "exports").run_until(app.stop.cancelled(), export).await?)
+        })
+        .await
     }
 
     #[test]
-    fn a_crash_loses_no_job() {
-        super::sends_despite_a_crash("urgent-mail", async |app| {
-            Ok(work(&app.kv, &app.stop, |job| app.send(job)).await?)
+    fn a_repeated_request_gets_the_result_of_one_job() {
+        crate::pages::with_crashes(async |trial| {
+            let exports = Queue::new(&trial.observer, "exports");
+            let stop = trial.until(async || has_result(&exports).await);
+            let work = async { anyhow::Ok(exports.run_until(stop, export).await?) };
+            let request = trial.run(async |kv| export_url(&Queue::new(kv, "exports"), 7).await);
+            let (url, ()) = tokio::try_join!(request, work)?;
+            assert_eq!(url, "https://example.com/exports/7.csv");
+            assert!(exports.is_empty().await?);
+            assert_eq!(exports.jobs(kvdb::recipes::JobState::Finished, 2).await?.len(), 1);
+            Ok(())
         });
+    }
+
+    async fn has_result(exports: &Queue) -> kvdb::Result<bool> {
+        Ok(exports.job_by_key("report/7").await?.is_some_and(|job| job.result.is_some()))
     }
 }
 
@@ -604,7 +567,8 @@ mod outbox {
         while !term.is_leaving() {
             match outbox.oldest().await? {
                 Some(row) => {
-                    kv.txn().fenced_by(&term).then(mail.put_value_op(&row)?).await?.or_err()?;
+                    let job = mail.with_key(format!("outbox/{}", row.id)).keep_finished(Duration::from_hours(24));
+                    job.put_value(&row).await?;
                     outbox.delete(row.id).await?;
                 }
                 None => drop(tokio::time::timeout(Duration::from_secs(1), term.leaving()).await),
@@ -635,7 +599,7 @@ mod outbox {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn each_row_becomes_a_job_and_only_a_failure_repeats_one() -> anyhow::Result<()> {
+    async fn each_row_becomes_one_job_although_a_deletion_fails() -> anyhow::Result<()> {
         let sim = kvdb::sim::Sim::new();
         let rows = Vec::from_iter((1..=3).map(|id| Row { id, job: "welcome".to_owned() }));
         let table = std::sync::Arc::new(Table { rows: rows.into(), has_failed: false.into() });
@@ -655,18 +619,18 @@ mod outbox {
             ids.push(job.json::<Row>()?.id);
             job.finish().await?;
         }
-        assert_eq!(ids, [1, 2, 2, 3]);
+        assert_eq!(ids, [1, 2, 3]);
         Ok(())
     }
 
     #[test]
-    fn a_crash_loses_no_row() {
+    fn a_crash_neither_loses_nor_repeats_a_row() {
         crate::pages::with_crashes(async |trial| {
             let table = Table { rows: vec![Row { id: 1, job: "welcome".to_owned() }].into(), has_failed: true.into() };
             let is_empty = async || Ok(table.rows.lock().await.is_empty());
             trial.run(async |kv| relay(kv, &table, trial.until(is_empty)).await).await?;
             let mail = Queue::new(&trial.observer, "mail");
-            assert!((1..=2).contains(&mail.len().await?));
+            assert_eq!(mail.len().await?, 1);
             assert_eq!(mail.next().await?.json::<Row>()?.id, 1);
             Ok(())
         });
