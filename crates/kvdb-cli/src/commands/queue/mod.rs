@@ -24,7 +24,7 @@ use crate::store::{Context, MissingFile, describe};
 use crate::terminal::confirm;
 use crate::{key, outage};
 
-/// Add jobs to a queue, work on them, and list, retry, cancel or pause them
+/// Add, run, list, retry and cancel jobs, or pause their queue
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
