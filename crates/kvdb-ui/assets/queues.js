@@ -158,7 +158,7 @@ const queues = view("queues", queueTable, () => {
 
 /** A key that decides about the state of a job. The name of a parked job has its due time and its pause before the id. */
 const JOB_KEY =
-  /^(?<queue>.*)\/(?:jobs-paused|(?<directory>jobs|jobs-failed|jobs_scheduled|claims|dead|finished|cancelled)\/(?:(?:high-|low-)?[0-9a-f]{16}\.[0-9a-f]+\.)?(?:high-|low-)?[0-9a-f]{16}-[0-9a-f]{8}(?:-[tk][0-9a-f]+)*)$/;
+  /^(?<queue>.*)\/(?:jobs-paused|(?<directory>jobs|jobs-failed|jobs_scheduled|claims|dead|finished|cancelled)\/(?:(?:high-|low-)?[0-9a-f]{16}\.[0-9a-f]+\.)?(?:high-|low-)?[0-9a-f]{16}-[0-9a-f]{8}(?:-t[1-9][0-9]*)?(?:-k[0-9a-f]{24})?)$/;
 
 /** These states have directories of their own. */
 const ENDINGS = ["dead", ...RECORD_STATES];

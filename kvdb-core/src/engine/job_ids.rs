@@ -65,10 +65,13 @@ pub fn is_job_id(name: &str) -> bool {
     let Some((serial, options)) = rest.strip_prefix('-').and_then(|rest| rest.split_at_checked(8)) else {
         return false;
     };
-    let is_option =
-        |field: &str| field.strip_prefix(['t', 'k']).is_some_and(|value| !value.is_empty() && is_hex(value));
-    let are_options = options.is_empty() || options.strip_prefix('-').is_some_and(|all| all.split('-').all(is_option));
-    are_options && is_hex(time) && is_hex(serial)
+    let are_options = || {
+        let (period, hash) = options.split_once("-k").map_or((options, None), |(period, hash)| (period, Some(hash)));
+        let is_period = |seconds: &str| !seconds.starts_with(['0', '+']) && seconds.parse::<u32>().is_ok();
+        (period.is_empty() || period.strip_prefix("-t").is_some_and(is_period))
+            && hash.is_none_or(|hash| hash.len() == 24 && is_hex(hash))
+    };
+    is_hex(time) && is_hex(serial) && (options.is_empty() || are_options())
 }
 
 /// Returns whether `key` is a worker's claim on a job, in any queue.

@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
 use kvdb_core::for_recipes::{is_too_large, sleep};
-use kvdb_core::{CallOptions, Handle, Kvdb as _, KvdbExt as _, Result};
+use kvdb_core::{CallOptions, ErrorKind, Handle, Kvdb as _, KvdbExt as _, Result};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
@@ -79,10 +79,14 @@ impl Known {
     /// Resolves at the next expiry, or after the longest pause.
     async fn until_due(&self, kv: &Handle) {
         let mut next_expiry = self.next_expiry.subscribe();
+        let began = Instant::now();
         loop {
             let next = *next_expiry.borrow_and_update();
             let left = next.map_or(LONGEST_PAUSE, |next| next.duration_since(kv.engine().now()).unwrap_or_default());
-            if tokio::time::timeout(left.min(LONGEST_PAUSE), next_expiry.changed()).await.is_err() {
+            if tokio::time::timeout(left.min(LONGEST_PAUSE.saturating_sub(began.elapsed())), next_expiry.changed())
+                .await
+                .is_err()
+            {
                 return;
             }
         }
@@ -101,7 +105,7 @@ async fn keep_sweeping(kv: Handle, queue: String, known: Arc<Known>) {
                 if known.has_records.load(Ordering::Relaxed) && !is_interruption(&error) && !kv.engine().is_closed() {
                     tracing::warn!(event = "call_refused", %error, name = queue, "cannot delete old records of jobs; retrying");
                 }
-                sleep(PAUSE_AFTER_ERROR).await;
+                sleep(if error == ErrorKind::PermissionDenied { LONGEST_PAUSE } else { PAUSE_AFTER_ERROR }).await;
             }
         }
     }

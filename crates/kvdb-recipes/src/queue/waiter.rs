@@ -8,7 +8,7 @@ use futures_util::{FutureExt as _, StreamExt as _};
 use kvdb_core::for_recipes::{LockPurpose, sleep, with};
 use kvdb_core::{
     Cancellation, Capabilities, Error, ErrorKind, Event, Kvdb as _, KvdbExt as _, LockLayout, LockOptions, Result,
-    Watch,
+    Revision, Watch,
 };
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -69,6 +69,8 @@ enum Stage {
 struct Changes {
     watches: SelectAll<Watch>,
     skips_records: bool,
+    /// The pause that existed before the watches were opened.
+    pause: Option<Revision>,
 }
 
 impl Changes {
@@ -78,7 +80,12 @@ impl Changes {
         queue.shared.sweeper.has_records() && !queue.kv.capabilities().contains(Capabilities::NATIVE_TXN)
     }
 
-    async fn open(queue: &Queue) -> Result<Self> {
+    /// Returns whether these watches are the right ones. A watch that merges changes could miss both ends of a later pause.
+    fn suit(&self, queue: &Queue, hints: WaitHints) -> bool {
+        self.skips_records == Self::must_skip_records(queue) && (hints.pause.is_none() || hints.pause == self.pause)
+    }
+
+    async fn open(queue: &Queue, hints: WaitHints) -> Result<Self> {
         let skips_records = Self::must_skip_records(queue);
         let watches = if skips_records {
             let prefixes = queue.layout().waking_prefixes();
@@ -86,7 +93,7 @@ impl Changes {
         } else {
             vec![queue.kv.watch_tree(&queue.name).await?]
         };
-        Ok(Self { watches: select_all(watches), skips_records })
+        Ok(Self { watches: select_all(watches), skips_records, pause: hints.pause })
     }
 }
 
@@ -121,9 +128,8 @@ impl Waiter {
                 }
                 self.stage = Stage::First;
             }
-            Stage::Watching(Changes { watches: changes, skips_records })
-                if *skips_records == Changes::must_skip_records(queue) =>
-            {
+            Stage::Watching(changes) if changes.suit(queue, hints) => {
+                let changes = &mut changes.watches;
                 // If this check deletes a claim, the watch delivers that deletion and wakes the worker.
                 let search = OptionFuture::from(hints.has_claims.then(|| check_claims(queue, CHECK_WHILE_WAITING)));
                 let next_search = search.await.transpose()?.flatten();
@@ -140,7 +146,11 @@ impl Waiter {
                     note_change(queue, &change?);
                 }
             }
-            Stage::First | Stage::Watching(_) => self.stage = Stage::Watching(Changes::open(queue).await?),
+            Stage::First | Stage::Watching(_) => {
+                // The old watches end first, or the new ones would share their feeds.
+                self.stage = Stage::First;
+                self.stage = Stage::Watching(Changes::open(queue, hints).await?);
+            }
         }
         Ok(())
     }

@@ -292,12 +292,12 @@ impl Queue {
         }
         (self.on_failure.0)(job.id.clone(), failure);
         if !job.has_ended() && !supervisor.is_stopping() {
-            log_if_failed(&job.fail_attempt(&reason).await, "bury", self, &job.id);
+            job.log_if_failed(&job.fail_attempt(&reason).await, "bury");
             return;
         }
         tracing::warn!(event = "work_failed", queue = self.name, job_id = job.id, error = reason, "a job failed");
         if !job.has_ended() {
-            log_if_failed(&job.unclaim().await, "give_back", self, &job.id);
+            job.log_if_failed(&job.unclaim().await, "give_back");
         }
     }
 }

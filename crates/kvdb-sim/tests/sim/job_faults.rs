@@ -2,13 +2,14 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
-use std::future::pending;
+use std::future::{pending, ready};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
+use futures_util::{FutureExt as _, StreamExt as _};
+use kvdb_core::backend::Feed;
 use kvdb_core::prelude::*;
 use kvdb_recipes::{JobState, Queue, RunningJob};
 use kvdb_sim::inject::{Call, Injected, Transport};
@@ -271,6 +272,65 @@ fn jobs_that_an_import_brings_back_run_and_survive_the_sweep() {
         kvdb_core::internal::set_clock(&later, move || clock() + Duration::from_hours(25));
         Queue::new(&later, "mail").run_until(sleep(SECOND), work).await?;
         assert_eq!((kv.count("mail/expiry").await?, queue.job(&id).await?.unwrap().state), (0, JobState::Scheduled));
+        Ok(())
+    });
+}
+
+#[test]
+fn a_cancellation_is_noticed_although_lost_is_dropped_during_each_read() {
+    on_profiles(&[Profile::Etcd], async |sim, [kv, other]| {
+        let queue = Queue::new(&kv, "mail");
+        let id = queue.put("job").await?;
+        let job = queue.next().await?;
+        sim.delay("a", SECOND / 5);
+        Queue::new(&other, "mail").cancel_running(&id).await?;
+        let began = Instant::now();
+        while timeout(SECOND / 20, job.lost()).await.is_err() {
+            assert!(began.elapsed() < 4 * SECOND);
+        }
+        assert!(job.is_cancelled());
+        Ok(())
+    });
+}
+
+/// Hides the changes of the pause from the first watch on a queue, as a store does that merges them.
+#[derive(Debug, Default)]
+struct MergesPause(AtomicUsize);
+
+impl Transport for MergesPause {
+    fn carry(&self, call: Call, request: BoxFuture<'static, ()>) -> BoxFuture<'static, Result<()>> {
+        self.0.fetch_add(
+            usize::from(matches!(&call, Call::Watch(_)) && format!("{call:?}").contains("Key(mail/)")),
+            Ordering::Relaxed,
+        );
+        request.map(Ok).boxed()
+    }
+
+    fn feed(&self, mut feed: Feed) -> Feed {
+        if self.0.load(Ordering::Relaxed) == 1 {
+            feed.changes =
+                feed.changes.filter(|changes| ready(!format!("{changes:?}").contains("jobs-paused"))).boxed();
+        }
+        feed
+    }
+}
+
+#[test]
+fn a_pause_that_the_watch_has_missed_strands_no_job() {
+    on_profiles(&[Profile::Consul], async |sim, [kv, _]| {
+        let backend = Injected::new(sim.backend("worker"), Arc::new(MergesPause::default()));
+        let worker = Queue::new(&Handle::open("worker", Arc::new(backend), "", &Options::new())?, "mail");
+        let operator = Queue::new(&kv, "mail");
+        let operate = async {
+            sleep(SECOND).await;
+            operator.pause().await?;
+            sleep(SECOND).await;
+            let id = operator.put("job").await?;
+            sleep(SECOND).await;
+            operator.resume().await.map(|()| id)
+        };
+        let (job, id) = timeout(4 * SECOND, async { tokio::try_join!(worker.next(), operate) }).await.unwrap()?;
+        assert_eq!(job.id, id);
         Ok(())
     });
 }

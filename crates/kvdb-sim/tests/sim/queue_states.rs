@@ -155,7 +155,7 @@ fn a_retry_that_is_moved_to_the_waiting_jobs_runs_once_and_immediately() {
 
 #[test]
 fn a_foreign_key_among_the_jobs_neither_runs_nor_causes_a_spin() {
-    for id in ["", "moved/7", "with.two.dots"] {
+    for id in ["", "moved/7", "with.two.dots", &format!("{ID}-k1"), &format!("{ID}-t0"), &format!("higher-{ID}")] {
         on_every_profile(async |sim, [kv, _]| {
             kv.put(&format!("mail/jobs/{id}"), "job").await?;
             let [runs, requests] = run_workers(sim, MINUTE, Duration::ZERO).await?;

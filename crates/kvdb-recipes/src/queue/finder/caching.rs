@@ -65,7 +65,8 @@ impl CachingSearch {
             let next_due = self.parked.add_due_jobs(queue, &mut waiting, picked);
             let candidates: VecDeque<_> = waiting.into_iter().take(left_to_others + wanted).collect();
             if refills || candidates.len() > left_to_others {
-                let hints = WaitHints { has_claims: !claims.is_empty(), has_other_waiters: true, next_due };
+                let hints =
+                    WaitHints { has_claims: !claims.is_empty(), has_other_waiters: true, next_due, pause: None };
                 let future = |priority: Priority| priority.name_after(queue.now(), Duration::ZERO)..priority.end();
                 let has_future_id = Priority::ALL.into_iter().any(|it| self.ids.range(future(it)).next().is_some());
                 return Ok(FoundJobs { candidates, hints, has_future_id, left_to_others, ..FoundJobs::default() });

@@ -14,7 +14,7 @@ use std::collections::{HashSet, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
-use kvdb_core::Result;
+use kvdb_core::{KvdbExt as _, Result, Revision};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
@@ -74,6 +74,8 @@ pub(super) struct WaitHints {
     /// Whether workers may be waiting behind the first one.
     pub(super) has_other_waiters: bool,
     pub(super) next_due: Option<NextDue>,
+    /// The revision of the pause that keeps the worker from claiming.
+    pub(super) pause: Option<Revision>,
 }
 
 /// The input of either algorithm.
@@ -161,8 +163,9 @@ impl JobFinder {
 pub(super) async fn find(queue: &Queue, request: JobRequest) -> Result<FoundJobs> {
     let is_paused = &queue.shared.finder.is_paused;
     if is_paused.load(Ordering::Relaxed) {
-        if queue.is_paused().await? {
-            return Ok(FoundJobs::default());
+        if let Some(pause) = queue.kv.get(&queue.layout().pause()).await? {
+            let hints = WaitHints { pause: Some(pause.modified_index), ..WaitHints::default() };
+            return Ok(FoundJobs { hints, ..FoundJobs::default() });
         }
         is_paused.store(false, Ordering::Relaxed);
     }

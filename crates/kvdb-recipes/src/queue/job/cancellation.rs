@@ -9,15 +9,29 @@ use std::time::Duration;
 use kvdb_core::for_recipes::sleep;
 use kvdb_core::{KvPair, KvdbExt as _, Result};
 use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
 
 use super::Job;
 use crate::queue::layout::{Directory, Layout, Tombstone};
-use crate::queue::outcome::Outcome;
+use crate::queue::outcome::{Outcome, log_if_failed};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A job that ends this soon after its claim is never checked.
 const FIRST_CHECK: Duration = Duration::from_secs(1);
+
+/// The progress of a job's checks. The job keeps it, because a `select!` in a loop drops [`Job::lost`] more often than a read takes.
+pub(super) struct Checks {
+    /// When the last check began.
+    last: Instant,
+    read: Option<AbortOnDropHandle<Result<Option<KvPair>>>>,
+}
+
+impl Checks {
+    pub(super) const fn since(claimed: Instant) -> Self {
+        Self { last: claimed, read: None }
+    }
+}
 
 impl Job {
     /// Returns whether the job was [cancelled](crate::Queue::cancel_running), as far as this worker knows.
@@ -29,42 +43,69 @@ impl Job {
     }
 
     pub(super) async fn until_cancelled(&self) {
-        let mut last = *self.confirmed.lock();
+        let mut checks = self.checks.lock().await;
         while !self.is_cancelled() {
-            let first = self.queue.shared.created;
-            let checks = (last + FIRST_CHECK - first).as_millis().div_ceil(CHECK_INTERVAL.as_millis());
-            let next = first + CHECK_INTERVAL * checks.try_into().unwrap_or(u32::MAX);
-            sleep(next.saturating_duration_since(Instant::now())).await;
-            // Boxed, because most jobs end before their first check.
-            Box::pin(self.check_for_cancellation()).await;
-            last = Instant::now();
+            let Checks { last, read } = &mut *checks;
+            let Some(reading) = read else {
+                let first = self.queue.shared.created;
+                let count = (*last + FIRST_CHECK - first).as_millis().div_ceil(CHECK_INTERVAL.as_millis());
+                let next = first + CHECK_INTERVAL * count.try_into().unwrap_or(u32::MAX);
+                sleep(next.saturating_duration_since(Instant::now())).await;
+                *last = Instant::now();
+                let spawn = || AbortOnDropHandle::new(self.queue.kv.engine().runtime().spawn(self.get_tries()));
+                *read = self.may_be_cancelled().then(spawn);
+                continue;
+            };
+            let reply = reading.await;
+            *read = None;
+            if let Ok(Ok(Some(tries))) = reply {
+                self.note_tries(&tries, *last);
+            }
         }
+    }
+
+    fn may_be_cancelled(&self) -> bool {
+        !self.has_ended() && self.valid_until().is_some()
     }
 
     /// Finds out whether the job was cancelled. If the store is unreachable, the lease reports the job's loss in time.
     pub(in crate::queue) async fn check_for_cancellation(&self) {
-        if !self.has_ended() && self.valid_until().is_some() {
+        if self.may_be_cancelled() {
             let _ = self.read_tries().await;
         }
     }
 
-    /// Reads `tries/ID`. If it is this attempt's tombstone, ends the attempt.
+    fn get_tries(&self) -> impl Future<Output = Result<Option<KvPair>>> + use<> {
+        let kv = self.queue.kv.clone();
+        let key = self.queue.layout().key(Directory::Tries, &self.claimed.id);
+        async move { kv.get(&key).await }
+    }
+
+    /// Reads `tries/ID`, and learns from it whether the job was cancelled.
     pub(super) async fn read_tries(&self) -> Result<Option<KvPair>> {
-        let layout = self.queue.layout();
-        let id = &self.claimed.id;
         let sent = Instant::now();
-        let Some(tries) = self.queue.kv.get(&layout.key(Directory::Tries, id)).await? else { return Ok(None) };
+        Ok(self.get_tries().await?.inspect(|tries| self.note_tries(tries, sent)))
+    }
+
+    /// Ends the attempt if `tries` is its tombstone.
+    fn note_tries(&self, tries: &KvPair, sent: Instant) {
         if tries.modified_index == self.fence.token() {
             *self.confirmed.lock() = sent;
-        } else if let Some(tombstone) = Tombstone::read(&tries).filter(|it| it.token == self.fence.token()) {
+        } else if let Some(tombstone) = Tombstone::read(tries).filter(|it| it.token == self.fence.token()) {
             self.is_cancelled.store(true, Ordering::Release);
             self.note_end(Outcome::Cancelled);
-            let deletion = Layout::write(layout.delete_tombstone(id, &tombstone));
+            let deletion = Layout::write(self.queue.layout().delete_tombstone(&self.claimed.id, &tombstone));
             let queue = self.queue.clone();
             // If this fails, the tombstone expires.
             self.queue.kv.engine().runtime().spawn(async move { queue.commit(deletion).await });
         }
-        Ok(Some(tries))
+    }
+
+    /// Logs a failed write that would have ended the attempt, unless a cancellation has ended it instead.
+    pub(in crate::queue) fn log_if_failed<T>(&self, written: &Result<T>, transition: &'static str) {
+        if !self.is_cancelled() {
+            log_if_failed(written, transition, &self.queue, &self.claimed.id);
+        }
     }
 
     /// Returns whether a cancellation would have left a tombstone that is still there. Call this after the read that found none.

@@ -13,6 +13,7 @@ use kvdb_core::{Error, ErrorKind, Fence, IntoValue, Result, Retry, Txn, TxnOp, T
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use self::cancellation::Checks;
 use super::Queue;
 use super::layout::{Candidate, Directory, FailedAttempt, HurriedJob, Layout, Parking, Pause, Record, has_finished};
 use super::leases::{self, ClaimLease};
@@ -85,6 +86,7 @@ pub struct Job {
     is_cancelled: AtomicBool,
     /// When the job was last known not to be cancelled.
     confirmed: Mutex<Instant>,
+    checks: tokio::sync::Mutex<Checks>,
 }
 
 /// The job as it was claimed. Every transition uses this, because the app can change the public fields.
@@ -106,6 +108,7 @@ impl Job {
     ) -> Self {
         // If the job is dropped, the claim stays until the lease has expired.
         lease.kept.revoke_on_drop(false);
+        let now = Instant::now();
         let id = candidate.id.to_string();
         let attempt = candidate.attempts() + 1;
         let claimed = ClaimedJob { id: id.clone(), value: value.clone(), attempt };
@@ -126,7 +129,8 @@ impl Job {
             has_ended: AtomicBool::new(false),
             is_in_doubt: AtomicBool::new(false),
             is_cancelled: AtomicBool::new(false),
-            confirmed: Mutex::new(Instant::now()),
+            confirmed: Mutex::new(now),
+            checks: Checks::since(now).into(),
         }
     }
 
@@ -294,9 +298,7 @@ impl Job {
             }
             marked.map(drop)
         };
-        if !self.is_cancelled() {
-            log_if_failed(&written, if is_parked { "park" } else { "mark_failed" }, queue, id);
-        }
+        self.log_if_failed(&written, if is_parked { "park" } else { "mark_failed" });
         Ok(false)
     }
 
