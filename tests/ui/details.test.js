@@ -1,7 +1,7 @@
 // The page shows all of a value or a change, or says why it doesn't.
 
 import assert from "node:assert/strict";
-import { PHONE, browser, button, go, hold, screenshot, sees, withStore } from "./steps.js";
+import { answer, PHONE, browser, button, go, hold, screenshot, sees, withStore } from "./steps.js";
 
 withStore("a read-only page says how to get the buttons that write", async (store) => {
   store.run(["put", "app", "first"]);
