@@ -20,6 +20,9 @@ let dueTimer;
 /** The states of a job that has left only its record. */
 const RECORD_STATES = ["finished", "cancelled"];
 
+/** A longer id, which has a key's hash, would leave the other columns no room. */
+const LONGEST_UNBROKEN_ID = 40;
+
 /** A timer cannot wait much longer than 24 days. */
 const LONGEST_WAIT_MS = 3_600_000;
 
@@ -67,17 +70,18 @@ async function jobTable(list) {
   const { key, state } = list;
   const { jobs, more } = await (openJobs ??= call("jobs", { key, state }));
   const isRecord = RECORD_STATES.includes(state);
+  const canHaveFailed = !isRecord && state !== "running";
   const optional = (text) => (text ? name(text) : "–");
   const columns = [
-    { title: "Job", cell: ({ id }) => element("span", { className: "holder job" }, keyName(id), ...jobActions(key, state, id)) },
+    { title: "Job", cell: ({ id }) => element("span", { className: id.length > LONGEST_UNBROKEN_ID ? "holder job long" : "holder job" }, keyName(id), ...jobActions(key, state, id)) },
     jobs.some((job) => job.key) && { title: "Key", cell: (job) => optional(job.key) },
     state === "running" && { title: "Worker", cell: (job) => optional(job.worker) },
     isRecord && { title: "Ended", cell: (job) => moment(job.ended_at) },
     !isRecord && state !== "dead" && { title: "Due", cell: (job) => moment(job.due) },
     { title: "Attempts", cell: (job) => String(job.attempts ?? "–") },
     state !== "cancelled" && { title: isRecord ? "Result" : "Value", cell: (job) => jobValue(list, job) },
-    !isRecord && { title: "Failed", cell: (job) => moment(job.failed_at) },
-    !isRecord && { title: "Reason", cell: (job) => optional(job.reason) },
+    canHaveFailed && { title: "Failed", cell: (job) => moment(job.failed_at) },
+    canHaveFailed && { title: "Reason", cell: (job) => optional(job.reason) },
   ].filter(Boolean);
   const head = columns.map(({ title }) => title);
   const row = (job) => columns.map(({ cell }) => cell(job));
