@@ -282,6 +282,8 @@ fn a_cancellation_is_noticed_although_lost_is_dropped_during_each_read() {
         let queue = Queue::new(&kv, "mail");
         let id = queue.put("job").await?;
         let job = queue.next().await?;
+        let mut neglected = Box::pin(job.lost());
+        assert!((&mut neglected).now_or_never().is_none());
         sim.delay("a", SECOND / 5);
         Queue::new(&other, "mail").cancel_running(&id).await?;
         let began = Instant::now();

@@ -167,7 +167,8 @@ impl CountingSearch {
                 // Unless the page is the last one, limit the result: an unread job could sort before the later parked jobs.
                 let known = if end.is_some() { waiting.len() } else { waiting.len().max(parked_limit) };
                 let next_due = self.parked.add_due_jobs(queue, &mut waiting, picked);
-                let has_more = end.is_some() || waiting.len() + picked.len() >= parked_limit;
+                let skipped = picked.iter().filter(|id| Priority::of(id) == self.priority).count();
+                let has_more = end.is_some() || waiting.len() + skipped >= parked_limit;
                 let candidates = waiting.into_iter().take(known).collect();
                 let hints = WaitHints { has_claims, has_other_waiters, next_due, pause: None };
                 let Self { has_future_id, has_other_priorities: has_priorities, .. } = *self;

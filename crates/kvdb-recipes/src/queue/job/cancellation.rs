@@ -6,6 +6,8 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, Shared};
 use kvdb_core::for_recipes::sleep;
 use kvdb_core::{KvPair, KvdbExt as _, Result};
 use tokio::time::Instant;
@@ -21,15 +23,16 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const FIRST_CHECK: Duration = Duration::from_secs(1);
 
 /// The progress of a job's checks. The job keeps it, because a `select!` in a loop drops [`Job::lost`] more often than a read takes.
+#[derive(Clone)]
 pub(super) struct Checks {
     /// When the last check began.
     last: Instant,
-    read: Option<AbortOnDropHandle<Result<Option<KvPair>>>>,
+    read: Option<Shared<BoxFuture<'static, Option<KvPair>>>>,
 }
 
 impl Checks {
-    pub(super) const fn since(claimed: Instant) -> Self {
-        Self { last: claimed, read: None }
+    pub(super) const fn since(last: Instant) -> Self {
+        Self { last, read: None }
     }
 }
 
@@ -43,25 +46,35 @@ impl Job {
     }
 
     pub(super) async fn until_cancelled(&self) {
-        let mut checks = self.checks.lock().await;
         while !self.is_cancelled() {
-            let Checks { last, read } = &mut *checks;
-            let Some(reading) = read else {
+            let Checks { last, read } = self.checks.lock().clone();
+            let Some(read) = read else {
                 let first = self.queue.shared.created;
-                let count = (*last + FIRST_CHECK - first).as_millis().div_ceil(CHECK_INTERVAL.as_millis());
+                let count = (last + FIRST_CHECK - first).as_millis().div_ceil(CHECK_INTERVAL.as_millis());
                 let next = first + CHECK_INTERVAL * count.try_into().unwrap_or(u32::MAX);
                 sleep(next.saturating_duration_since(Instant::now())).await;
-                *last = Instant::now();
-                let spawn = || AbortOnDropHandle::new(self.queue.kv.engine().runtime().spawn(self.get_tries()));
-                *read = self.may_be_cancelled().then(spawn);
+                self.advance_checks(last, || self.start_check());
                 continue;
             };
-            let reply = reading.await;
-            *read = None;
-            if let Ok(Ok(Some(tries))) = reply {
-                self.note_tries(&tries, *last);
+            if let Some(tries) = read.await {
+                self.note_tries(&tries, last);
             }
+            self.advance_checks(last, || Checks::since(last));
         }
+    }
+
+    /// Takes the next step, unless another caller of `lost` has begun a check since `last`.
+    fn advance_checks(&self, last: Instant, next: impl FnOnce() -> Checks) {
+        let mut checks = self.checks.lock();
+        if checks.last == last {
+            *checks = next();
+        }
+    }
+
+    fn start_check(&self) -> Checks {
+        let spawn = || AbortOnDropHandle::new(self.queue.kv.engine().runtime().spawn(self.get_tries()));
+        let read = self.may_be_cancelled().then(|| spawn().map(|reply| reply.ok()?.ok()?).boxed().shared());
+        Checks { last: Instant::now(), read }
     }
 
     fn may_be_cancelled(&self) -> bool {

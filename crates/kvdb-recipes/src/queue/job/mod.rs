@@ -86,7 +86,7 @@ pub struct Job {
     is_cancelled: AtomicBool,
     /// When the job was last known not to be cancelled.
     confirmed: Mutex<Instant>,
-    checks: tokio::sync::Mutex<Checks>,
+    checks: Mutex<Checks>,
 }
 
 /// The job as it was claimed. Every transition uses this, because the app can change the public fields.
@@ -130,7 +130,7 @@ impl Job {
             is_in_doubt: AtomicBool::new(false),
             is_cancelled: AtomicBool::new(false),
             confirmed: Mutex::new(now),
-            checks: Checks::since(now).into(),
+            checks: Mutex::new(Checks::since(now)),
         }
     }
 
