@@ -357,7 +357,7 @@ pub(crate) fn job_with_options(a: Client, b: Client) {
     old.does("work");
     old.does("add-job plain");
     old.eventually_says("count done/plain", "1");
-    new.says("jobs", "3");
+    new.eventually_says("jobs", "3");
     drop(old);
     new.does("work");
     new.eventually_says("count done/options", "3");
