@@ -46,8 +46,11 @@ impl Job {
     }
 
     pub(super) async fn until_cancelled(&self) {
-        while !self.is_cancelled() {
+        loop {
             let Checks { last, read } = self.checks.lock().clone();
+            if self.is_cancelled() {
+                return;
+            }
             let Some(read) = read else {
                 let first = self.queue.shared.created;
                 let count = (last + FIRST_CHECK - first).as_millis().div_ceil(CHECK_INTERVAL.as_millis());
@@ -105,7 +108,11 @@ impl Job {
         if tries.modified_index == self.fence.token() {
             *self.confirmed.lock() = sent;
         } else if let Some(tombstone) = Tombstone::read(tries).filter(|it| it.token == self.fence.token()) {
-            self.is_cancelled.store(true, Ordering::Release);
+            // This comes first, because a thread that sees the flag reports the job as lost.
+            self.outcome.report(Outcome::Cancelled);
+            if self.is_cancelled.swap(true, Ordering::AcqRel) {
+                return;
+            }
             self.note_end(Outcome::Cancelled);
             let deletion = Layout::write(self.queue.layout().delete_tombstone(&self.claimed.id, &tombstone));
             let queue = self.queue.clone();
