@@ -78,7 +78,8 @@ impl Work {
         }
         for _ in 0..self.count.unwrap_or(u64::MAX) {
             let Some(job) = self.next(&queue, is_patient, &mut signals).await? else { break };
-            let (id, attempt) = (job.id.clone(), job.attempt);
+            let id = job.id.clone();
+            let attempt = job.attempt;
             let mut is_abandoning = false;
             let failure = self.work_on(job, store, grace, &mut is_abandoning, &mut signals).await?;
             if context.out.is_json() {
