@@ -4,7 +4,7 @@
 //! |---|---|
 //! | surviving outages | [`Remedy`], [`Deadline`], [`Follow`], [`Requeue`] |
 //! | holding a key on a lease | [`BeforeWrite`], [`HeldKey`], [`ToTheEnd`] |
-//! | finding work | [`DirectoryScan`], [`ChangedLocks`], and the functions for job ids |
+//! | finding work | [`DirectoryScan`], [`ChangedLocks`], [`DomainInbox`], and the functions for job ids |
 //! | writing many keys | [`Writer`], and the functions for expiries |
 //! | metrics | [`Report`] |
 //!
@@ -16,8 +16,9 @@ use crate::{AdminRequest, Revision, Txn, TxnOp};
 pub use crate::__with as with;
 pub use crate::backend::backoff::sleep;
 pub use crate::engine::for_recipes::{
-    BeforeWrite, ChangedLocks, Deadline, DirectoryPage, DirectoryScan, HeldKey, KeySpan, ScannedDirectory, ToTheEnd,
-    check_put, directory, is_hex, is_job_claim, is_job_id, is_lock_key, microseconds, unix_microseconds,
+    BeforeWrite, ChangedLocks, Deadline, DirectoryPage, DirectoryScan, DomainInbox, EmptyInbox, HeldKey, KeySpan,
+    ScannedDirectory, ToTheEnd, check_put, directory, is_group_slot, is_hex, is_job_claim, is_job_id, is_lock_key,
+    microseconds, unix_microseconds,
 };
 pub use crate::ext::expiry::{CONCURRENT_READS, cannot_expire, lifetime_until, shortest_ttl};
 pub use crate::ext::follow::{Follow, Keys, Step};

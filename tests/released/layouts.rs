@@ -10,8 +10,8 @@ use futures_util::TryStreamExt;
 use kvdb::backend::{Backend, Batch, KeyRange, Op, Page, Scan};
 use kvdb::prelude::*;
 use kvdb::recipes::{
-    Election, JobState, LockInspector, Mirror, MirrorStage, Once, OnceOutcome, Priority, Queue, RunningJob, RwLock,
-    Semaphore, Shard, Shards,
+    Election, JobState, LockInspector, Mirror, MirrorStage, Once, OnceOutcome, Permit, Priority, Queue, RateLimit,
+    RunningJob, RwLock, Semaphore, Shard, Shards,
 };
 use kvdb_memory::{MemoryBackend, MemoryConfig};
 use serde::{Deserialize, Serialize};
@@ -229,6 +229,59 @@ async fn write_job_options() -> Result<Vec<Row>> {
     Ok(store.rows().await)
 }
 
+async fn write_groups() -> Result<Vec<Row>> {
+    let store = Store::new();
+    kvdb_core::internal::set_clock(&store.kv, fixed_time);
+    let queue = Queue::new(&store.kv, "mail").id("worker").concurrency_per_group(1);
+    for value in ["running", "blocked"] {
+        queue.group("acme/eu").put(value).await?;
+    }
+    queue.put("plain").await?;
+    let _running = queue.next().await?;
+    queue.next().await?.finish().await?;
+    Ok(store.rows().await)
+}
+
+#[tokio::test]
+async fn a_released_slot_fills_its_group_until_its_lease_ends() -> Result<()> {
+    for rows in of_each_release("groups") {
+        let mut store = Store::load(&rows).await?;
+        let queue = Queue::new(&store.kv, "mail").concurrency_per_group(1);
+        assert_eq!(queue.jobs(JobState::Blocked, 9).await?[0].group.as_deref(), Some("acme/eu"));
+        let plain = queue.put("plain").await?;
+        let job = soon(queue.next()).await?;
+        assert_eq!(job.id, plain);
+        job.finish().await?;
+        store.expire_first().await?;
+        store.expire_first().await?;
+        for value in ["running", "blocked"] {
+            let job = soon(queue.next()).await?;
+            assert_eq!(job.value, value);
+            job.finish().await?;
+        }
+        assert_eq!(store.kv.count("mail").await?, 0);
+    }
+    Ok(())
+}
+
+async fn write_rate_limit() -> Result<Vec<Row>> {
+    let store = Store::new();
+    kvdb_core::internal::set_clock(&store.kv, fixed_time);
+    RateLimit::new(&store.kv, "api", 1, HOUR).acquire().await?;
+    Ok(store.rows().await)
+}
+
+#[tokio::test]
+async fn a_released_rate_limit_keeps_its_next_turn() -> Result<()> {
+    for rows in of_each_release("rate limit") {
+        let store = Store::load(&rows).await?;
+        kvdb_core::internal::set_clock(&store.kv, || fixed_time() + HOUR / 2);
+        let permit = RateLimit::new(&store.kv, "api", 1, HOUR).try_acquire().await?;
+        assert!(matches!(permit, Permit::RetryAfter(wait) if wait.as_secs() == 1801), "{permit:?}");
+    }
+    Ok(())
+}
+
 async fn write_periodic_job() -> Result<Vec<Row>> {
     let store = Store::new();
     let report = Once::new(&store.kv, "report").id("runner").every(HOUR);
@@ -359,6 +412,8 @@ async fn written() -> Result<Layouts> {
         ("second member".into(), Box::pin(write_second_member()).await?),
         ("parked jobs".into(), Box::pin(write_parked_jobs()).await?),
         ("job options".into(), Box::pin(write_job_options()).await?),
+        ("groups".into(), Box::pin(write_groups()).await?),
+        ("rate limit".into(), Box::pin(write_rate_limit()).await?),
         ("periodic job".into(), Box::pin(write_periodic_job()).await?),
         ("new schedule".into(), Box::pin(write_new_schedule()).await?),
         ("scheduled run".into(), Box::pin(run_first_tick(&Box::pin(write_new_schedule()).await?)).await?),

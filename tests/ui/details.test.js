@@ -172,6 +172,18 @@ withStore("a running job names its worker, and is cancelled after a question", a
   assert.deepEqual(page.errors, []);
 });
 
+withStore("the jobs that wait for their group are listed, and can be cancelled", async (store) => {
+  const page = await store.open(browser, `${await store.serve("--write")}#queues`);
+  ["first", "second"].forEach((value) => store.run(["queue", "put", "mail", value, "--group", "<b>acme/eu"]));
+  store.start(["queue", "work", "mail", "--per-group", "1", "--", "sleep", "600"]);
+  await button(page, "1 blocked").click();
+  await page.getByRole("row", { name: /Cancel <b>acme\/eu .* second/ }).waitFor();
+  await screenshot(page, "blocked");
+  await answer(page, button(page, "Cancel"), true);
+  await button(page, "1 blocked").waitFor({ state: "detached" });
+  assert.deepEqual(page.errors, []);
+});
+
 withStore("a queue is paused and resumed, and its finished jobs are listed", async (store) => {
   const id = store.run(["queue", "put", "mail", "hello", "--keep-finished", "1h"]).trim();
   const page = await store.open(browser, `${await store.serve("--write")}#queues`);

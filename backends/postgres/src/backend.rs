@@ -18,6 +18,7 @@ use crate::connection::client::Client;
 use crate::connection::recovery;
 use crate::connection::schema::RECOVERY_LEVEL;
 use crate::error::unexpected;
+use crate::inbox::SqlInbox;
 use crate::keys::program::{self, Program};
 use crate::keys::writer::{Request, Writer};
 use crate::keys::{list, prepare, read};
@@ -68,7 +69,8 @@ async fn version(endpoint: String, options: Options) -> Result<String> {
 pub struct PostgresBackend {
     client: Arc<Client>,
     gets: Gets<Client>,
-    writer: Writer,
+    writer: Arc<Writer>,
+    inbox: SqlInbox,
 }
 
 impl PostgresBackend {
@@ -87,7 +89,9 @@ impl PostgresBackend {
 
     fn start(client: Client) -> Self {
         let client = Arc::new(client);
-        Self { gets: Gets::start(&client, read::GROUP_KEYS), writer: Writer::start(&client), client }
+        let writer = Arc::new(Writer::start(&client));
+        let inbox = SqlInbox { client: Arc::clone(&client), writer: Arc::clone(&writer) };
+        Self { gets: Gets::start(&client, read::GROUP_KEYS), writer, inbox, client }
     }
 }
 
@@ -191,7 +195,7 @@ impl Backend for PostgresBackend {
     }
 
     fn extras(&self) -> Extras<'_> {
-        Extras { lost_writes: Some(self), ..Extras::default() }
+        Extras { inbox: Some(&self.inbox), lost_writes: Some(self), ..Extras::default() }
     }
 
     fn details(&self) -> Vec<(&'static str, String)> {

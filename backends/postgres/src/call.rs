@@ -31,6 +31,10 @@ enum Filter {
     ByAge,
     /// Nothing. The function returns a number, and the statement adds the store's [epoch](crate::connection::recovery) as the row's value.
     NothingWithEpoch,
+    /// Nothing. The function returns a boolean, and the statement adds 2 if the store has an inbox.
+    NothingWithInbox,
+    /// Everything, unless the rows of the inbox in the last argument exist. The statement deletes them if `write` succeeds.
+    UnlessConsumed,
 }
 
 /// Calls with the same id have the same statement.
@@ -95,6 +99,17 @@ impl Call {
         self
     }
 
+    pub(crate) const fn with_inbox(mut self) -> Self {
+        self.filter = Filter::NothingWithInbox;
+        self
+    }
+
+    /// Makes a call of `write` consume rows of the inbox.
+    pub(crate) fn consuming(mut self, rows: &[i64]) -> Self {
+        self.filter = Filter::UnlessConsumed;
+        self.with(rows.to_vec(), Type::INT8_ARRAY)
+    }
+
     /// Applies the hint to the list numbered `op`, unless that list is truncated. Call this after adding all
     /// arguments.
     pub(crate) fn only_by_age(mut self, op: i32, by_age: Option<ByAge>) -> Self {
@@ -121,15 +136,28 @@ impl Call {
 
     /// Returns whether this maintenance call can block on writers or a replica, as a write does.
     pub(crate) fn waits_like_a_write(&self) -> bool {
-        ["compact", "kvdb_rewrite", "kvdb_trim"].contains(&self.function)
+        ["compact", "kvdb_rewrite", "kvdb_trim", "publish"].contains(&self.function)
+    }
+
+    /// Returns the function's name with this many parameters.
+    pub(crate) fn invocation(&self, parameters: usize) -> String {
+        let parameters: Vec<String> = (1..=parameters).map(|number| format!("${number}")).collect();
+        format!("{}({})", self.function, parameters.join(","))
+    }
+
+    pub(crate) fn typed_arguments(&self) -> Vec<(&(dyn ToSql + Sync), Type)> {
+        self.arguments.iter().map(|(value, r#type)| (&**value as _, r#type.clone())).collect()
     }
 
     /// Builds the SQL statement. Its last parameter is a *tag*, which is echoed in the last column of each row to match the
     /// reply to its call. If the function returns no rows, the statement returns one row with only the tag.
     pub(crate) fn sql(&self, schema: &str) -> String {
-        let own = self.arguments.len() - if self.filter == Filter::ByAge { 4 } else { 0 };
-        let arguments: Vec<String> = (1..=own).map(|number| format!("${number}")).collect();
-        let call = format!("\"{schema}\".{}({})", self.function, arguments.join(","));
+        let own = match self.filter {
+            Filter::ByAge => self.arguments.len() - 4,
+            Filter::UnlessConsumed => self.arguments.len() - 1,
+            _ => self.arguments.len(),
+        };
+        let call = format!("\"{schema}\".{}", self.invocation(own));
         let tag = format!("RIGHT JOIN (SELECT ${} AS tag) AS tag", self.arguments.len() + 1);
         // `session::has_call` finds a call by the beginning of its statement, which can be a comment.
         let select = |value| {
@@ -144,6 +172,18 @@ impl Call {
                 "-- {call}\nSELECT 0, 0, number, NULL::bytea, textsend(store), NULL::bigint, NULL::bigint, NULL::bigint,
                     NULL::bigint, NULL::bigint, tag
                 FROM {call} AS number CROSS JOIN \"{schema}\".hello() {tag} ON true"
+            ),
+            Filter::NothingWithInbox => {
+                format!("-- {call}\nSELECT {call}::int + 2 * {}::int, ${}", has_inbox(schema), own + 1)
+            }
+            Filter::UnlessConsumed => format!(
+                "{} (
+                    SELECT written.* FROM \"{schema}_inbox\".hold_rows(${rows}, $1) AS alone CROSS JOIN LATERAL {} AS written
+                    WHERE CASE WHEN op = 0 AND part = 1 THEN \"{schema}_inbox\".delete_rows(${rows}) ELSE true END
+                ) AS written {tag} ON true",
+                select("value"),
+                call.replacen("($1,", "(alone,", 1),
+                rows = own + 1,
             ),
             Filter::ByAge => {
                 let [op, direction, until, keys] = [own + 1, own + 2, own + 3, own + 4];
@@ -161,6 +201,25 @@ impl Call {
             }
         }
     }
+}
+
+/// Returns the SQL condition that the store in `schema` has an inbox. It reads only the catalog. Clients run the inbox's functions, so
+/// it must belong to the store's owner.
+pub(crate) fn has_inbox(schema: &str) -> String {
+    format!(
+        "(EXISTS (SELECT FROM pg_proc inbox JOIN pg_namespace home ON home.oid = inbox.pronamespace
+            WHERE inbox.proname = 'hold_rows' AND home.nspname = '{schema}_inbox'
+                AND pg_has_role(inbox.proowner, {owner}, 'USAGE') AND pg_has_role(home.nspowner, {owner}, 'USAGE')))",
+        owner = owner_of(schema)
+    )
+}
+
+/// Returns the SQL expression for the id of the role that owns the store in `schema`.
+pub(crate) fn owner_of(schema: &str) -> String {
+    format!(
+        "(SELECT min(store.proowner) FROM pg_proc store JOIN pg_namespace its ON its.oid = store.pronamespace
+            WHERE store.proname = 'begin_write' AND its.nspname = '{schema}')"
+    )
 }
 
 /// A `bytea` argument that avoids an extra copy.

@@ -123,6 +123,7 @@ fn by_state(refused: &DbError) -> Failure {
     // Errors that the functions of the store raise.
     match refused.code().code() {
         "KV001" => return Failure::new(ErrorKind::NotFound, Refused, refused.message().to_owned()),
+        "KV003" => return Failure::new(ErrorKind::InvalidConfig, Refused, refused.message().to_owned()),
         "KV002" => {
             return Failure::new(ErrorKind::LeaseNotFound, Refused, format!("{}: grant a new one", refused.message()));
         }

@@ -11,6 +11,7 @@ mod config;
 mod connection;
 mod conventions;
 mod error;
+mod inbox;
 mod keys;
 mod lease;
 mod salvage;

@@ -17,7 +17,7 @@ pub(crate) const SALVAGE: Salvage = Salvage {
 };
 
 /// The most bytes of an identifier.
-const LONGEST_NAME: usize = 63;
+pub(crate) const LONGEST_NAME: usize = 63;
 
 async fn set_aside(endpoints: Vec<String>, options: Options, suffix: String) -> Result<String> {
     let client = Arc::new(Client::new(&endpoints, &read_config(&options)?, |_| ())?);

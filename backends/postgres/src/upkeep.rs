@@ -147,9 +147,11 @@ impl Upkeep {
             let pause = if self.on_duty { TICK } else { ASK.mul_f64(rand::random_range(0.8..1.2)) };
             if is_due(&mut self.asked, pause) {
                 let began = Instant::now();
-                let rows = link.call(Call::new("on_duty").number(self.client)).await?;
+                let rows = link.call(Call::new("on_duty").number(self.client).with_inbox()).await?;
                 round_trip = began.elapsed();
-                self.on_duty = rows.first().and_then(|row| row.number) == Some(1);
+                let reply = rows.first().and_then(|row| row.number).unwrap_or_default();
+                self.on_duty = reply & 1 != 0;
+                client.store.note_inbox(reply & 2 != 0);
                 if self.on_duty {
                     expire_leases(link).await?;
                 }

@@ -12,3 +12,19 @@ pub fn is_claiming(queue: &Queue) -> bool {
 pub fn abandon(job: Job) {
     job.abandon();
 }
+
+/// Moves the jobs that wait in the store's inbox into their queues, for the queues in `directory`.
+///
+/// # Errors
+/// Returns one of the [common errors](kvdb_core::Kvdb#errors).
+pub async fn empty_inbox(kv: &kvdb_core::Handle, directory: &str) -> kvdb_core::Result<()> {
+    crate::queue::inbox::empty(kv, directory).await
+}
+
+/// Returns how many of a queue's jobs wait in the store's inbox.
+///
+/// # Errors
+/// Returns one of the [common errors](kvdb_core::Kvdb#errors).
+pub async fn inbox_count(queue: &crate::Queue) -> kvdb_core::Result<u64> {
+    Ok(queue.inbox_count().await?.waiting)
+}

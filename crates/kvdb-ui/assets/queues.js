@@ -20,7 +20,7 @@ let dueTimer;
 /** The states of a job that has left only its record. */
 const RECORD_STATES = ["finished", "cancelled"];
 
-/** A longer id, which has a key's hash, would leave the other columns no room. */
+/** A longer id, which has a key's hash or a group, would leave the other columns no room. */
 const LONGEST_UNBROKEN_ID = 40;
 
 /** A timer cannot wait much longer than 24 days. */
@@ -43,7 +43,7 @@ function jobActions(key, state, id) {
     return [action("Cancel", { id: `cancel:${id}`, className: "danger" }, { question, write: write("job", "DELETE"), refresh: showView })];
   }
   if (RECORD_STATES.includes(state)) return [];
-  if (state === "waiting") return [cancel];
+  if (state === "waiting" || state === "blocked") return [cancel];
   return [retry(() => `Run the job ${id} of the queue ${key} now, before its time?`, "jobs"), cancel];
 }
 
@@ -75,6 +75,7 @@ async function jobTable(list) {
   const columns = [
     { title: "Job", cell: ({ id }) => element("span", { className: id.length > LONGEST_UNBROKEN_ID ? "holder job long" : "holder job" }, keyName(id), ...jobActions(key, state, id)) },
     jobs.some((job) => job.key) && { title: "Key", cell: (job) => optional(job.key) },
+    jobs.some((job) => job.group) && { title: "Group", cell: (job) => optional(job.group) },
     state === "running" && { title: "Worker", cell: (job) => optional(job.worker) },
     isRecord && { title: "Ended", cell: (job) => moment(job.ended_at) },
     !isRecord && state !== "dead" && { title: "Due", cell: (job) => moment(job.due) },
@@ -112,11 +113,11 @@ async function queueTable() {
   listed = undefined;
   let nextDueIn = LONGEST_WAIT_MS;
   const row = async (key) => {
-    const { waiting, claimed, retrying, scheduled, dead, paused, next_due_in_ms: dueIn, ...records } = await call("queue", { key });
+    const { waiting, blocked, in_inbox: inInbox, rejected, claimed, retrying, scheduled, dead, paused, next_due_in_ms: dueIn, ...records } = await call("queue", { key });
     // Counting the records would read all their names, so these only say whether there are any.
     const finished = Number(records.has_finished);
     const cancelled = Number(records.has_cancelled);
-    const counts = { waiting, running: claimed - retrying, retrying, scheduled, dead, finished, cancelled };
+    const counts = { waiting: waiting - blocked - inInbox, blocked, running: claimed - retrying, retrying, scheduled, dead, finished, cancelled };
     nextDueIn = Math.min(nextDueIn, dueIn ?? LONGEST_WAIT_MS);
     if (opened?.key === key && counts[opened.state] > 0) {
       listed = opened;
@@ -137,7 +138,13 @@ async function queueTable() {
     const cell = (count, ...content) => (count > 0 ? element("span", { className: "holder" }, ...content) : "0");
     return [
       keyName(key),
-      cell(waiting, opener("waiting", String(waiting))),
+      cell(
+        waiting + rejected,
+        opener("waiting", String(counts.waiting)),
+        opener("blocked", `${blocked} blocked`),
+        inInbox > 0 && `${inInbox} in the SQL inbox`,
+        rejected > 0 && badge(`${rejected} rejected by the SQL inbox`, "bad"),
+      ),
       cell(claimed, opener("running", `${counts.running} running`), opener("retrying", `${retrying} retrying`, "bad")),
       cell(scheduled, opener("scheduled", String(scheduled))),
       cell(dead, opener("dead", String(dead), "bad")),
@@ -149,7 +156,7 @@ async function queueTable() {
   clearTimeout(dueTimer);
   dueTimer = setTimeout(showView, nextDueIn);
   if (rows.length === 0) return dim("No queue has jobs. ", name("kvdb queue put NAME VALUE"), " adds one.");
-  const legend = dim("Click a count to list its jobs. A retrying job waits for its next attempt after a failure. A scheduled job is not due yet.");
+  const legend = dim("Click a count to list its jobs. A blocked job waits for its turn in its group. A retrying job waits for its next attempt after a failure. A scheduled job is not due yet.");
   const head = ["Name", "Waiting", "Started", "Scheduled", "Dead", "Records", "State"];
   return element("div", {}, table(head, rows), legend, details && element("div", { id: "jobs" }, details));
 }
@@ -162,7 +169,7 @@ const queues = view("queues", queueTable, () => {
 
 /** A key that decides about the state of a job. The name of a parked job has its due time and its pause before the id. */
 const JOB_KEY =
-  /^(?<queue>.*)\/(?:jobs-paused|(?<directory>jobs|jobs-failed|jobs_scheduled|claims|dead|finished|cancelled)\/(?:(?:high-|low-)?[0-9a-f]{16}\.[0-9a-f]+\.)?(?:high-|low-)?[0-9a-f]{16}-[0-9a-f]{8}(?:-t[1-9][0-9]*)?(?:-k[0-9a-f]{24})?)$/;
+  /^(?<queue>.*)\/(?:jobs-paused|(?<directory>jobs|job-groups\/[^/]+|jobs-failed|jobs_scheduled|claims|dead|finished|cancelled)\/(?:(?:high-|low-)?[0-9a-f]{16}\.[0-9a-f]+\.)?(?:high-|low-)?[0-9a-f]{16}-[0-9a-f]{8}(?:-t[1-9][0-9]*)?(?:-k[0-9a-f]{24})?(?:-g[\w.%~-]*)?)$/;
 
 /** These states have directories of their own. */
 const ENDINGS = ["dead", ...RECORD_STATES];

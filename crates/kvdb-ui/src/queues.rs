@@ -38,6 +38,9 @@ pub(crate) async fn counts(State(app): AppState, Query(Named { key }): Query<Nam
     let has_jobs = async |state| queue.jobs(state, 1).await.map(|jobs| !jobs.is_empty());
     Ok(Json(json!({
         "waiting": stats.waiting,
+        "blocked": stats.blocked,
+        "in_inbox": stats.in_inbox,
+        "rejected": stats.rejected,
         "claimed": stats.claimed,
         "retrying": stats.retrying,
         "scheduled": stats.scheduled,
@@ -68,8 +71,8 @@ fn text_of(job: &JobInfo) -> Cow<'_, str> {
 
 /// Returns the first `jobs` of a state, and whether there are `more`.
 pub(crate) async fn jobs(State(app): AppState, Query(Listed { key, state }): Query<Listed>) -> Reply {
-    use JobState::{Cancelled, Dead, Finished, Retrying, Running, Scheduled, Waiting};
-    let states = [Waiting, Running, Retrying, Scheduled, Dead, Finished, Cancelled];
+    use JobState::{Blocked, Cancelled, Dead, Finished, Retrying, Running, Scheduled, Waiting};
+    let states = [Waiting, Blocked, Running, Retrying, Scheduled, Dead, Finished, Cancelled];
     let state = states.into_iter().find(|known| known.to_string() == state);
     let state = state.ok_or_else(|| Error::invalid("this is not a state of a job"))?;
     let describe = |job: &JobInfo| {
@@ -84,6 +87,7 @@ pub(crate) async fn jobs(State(app): AppState, Query(Listed { key, state }): Que
             "failed_at": milliseconds(job.failed_at),
             "reason": job.reason,
             "key": job.key,
+            "group": job.group,
             "worker": job.worker,
             "ended_at": milliseconds(job.ended_at),
         })

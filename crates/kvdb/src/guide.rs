@@ -52,10 +52,10 @@ pub mod locks {}
 
 #[cfg_attr(any(doc, doctest), doc = page!("queues.md"))]
 ///
-/// In the reference: [`Queue`], [`RunningJob`], [`Job`].
+/// In the reference: [`Queue`], [`RunningJob`], [`Job`], [`RateLimit`].
 pub mod queues {}
 
-#[cfg_attr(any(doc, doctest), doc = page!("periodic_jobs.md"))]
+#[cfg_attr(any(doc, all(doctest, feature = "cron")), doc = page!("periodic_jobs.md"))]
 ///
 /// In the reference: [`Once`], [`OnceTurn`], [`OnceOutcome`].
 pub mod periodic_jobs {}

@@ -11,6 +11,7 @@
 //! | share partitions among replicas | [`Shards`] |
 //! | track which processes are alive | [`Membership`], and the table below |
 //! | hand out work | [`Queue`] |
+//! | limit how often something happens across replicas | [`RateLimit`] |
 //! | watch the current state | [`live_value`](crate::Handle::live_value) for a key, [`watch_prefix`] for a directory, [`wait_for()`] for a condition |
 //! | process each change | [`call_back`], [`UpdatesCollector`]; [`history()`] returns the past changes of a key |
 //! | update keys atomically | [`run_transaction`](crate::KvdbExt::run_transaction) |

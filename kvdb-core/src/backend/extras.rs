@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 
+use super::Inbox;
 use crate::{Batch, Bytes, Entry, Key, LeaseId, Outcome, Result, Revision};
 
 /// The optional traits that a store implements. Most stores have none.
@@ -15,6 +16,9 @@ use crate::{Batch, Bytes, Entry, Key, LeaseId, Outcome, Result, Revision};
 pub struct Extras<'a> {
     /// For a store whose directories have properties of their own.
     pub domains: Option<&'a dyn Domains>,
+    /// For a store to which apps can add jobs in their own transactions.
+    #[doc(hidden)]
+    pub inbox: Option<&'a dyn Inbox>,
     /// For a store whose keys have flags.
     pub key_flags: Option<&'a dyn KeyFlags>,
     /// For a store that passes keep-alives on with a delay.

@@ -9,6 +9,7 @@ pub mod details;
 mod extras;
 mod gate;
 mod history;
+mod inbox;
 mod known;
 mod observed;
 mod paced;
@@ -34,6 +35,8 @@ pub use extras::{Domains, Enqueued, Extras, KeyFlags, LeaseLag, LockDelay, LockQ
 pub use futures_core::stream::BoxStream;
 pub use gate::Gate;
 pub use history::{MVCC_CAPABILITIES, compacted, future_revision};
+#[doc(hidden)]
+pub use inbox::{Inbox, InboxCount, InboxRow};
 /// Provides the `submit!` macro, which registers a backend. See [`registry::Registration`].
 pub use inventory;
 pub use known::Known;

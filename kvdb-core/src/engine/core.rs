@@ -1,13 +1,16 @@
 //! The state that all parts of the engine share: the backend, the domain, and whether the handle is open.
 
+use std::any::Any;
+use std::collections::HashMap;
 use std::future::{Future, poll_fn};
 use std::ops::Bound;
 use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::task::Poll;
 use std::time::{Duration, SystemTime};
 
+use parking_lot::Mutex;
 use tokio::runtime;
 use tokio::sync::oneshot;
 
@@ -51,6 +54,8 @@ pub(crate) struct Core {
     /// Replaces the wall clock in a simulation.
     pub(crate) clock: OnceLock<Box<dyn Fn() -> SystemTime + Send + Sync>>,
     pub(crate) job_ids: JobIds,
+    /// See [`Engine::shared`](super::Engine::shared).
+    pub(crate) shared: Mutex<HashMap<String, Weak<dyn Any + Send + Sync>>>,
     /// `None` if a watch can replay the store's history, or if the store cannot be watched.
     pub(crate) listings: Option<RecentListings>,
     /// `None` unless the `portworx` lock layout is a default that the application did not ask for.
@@ -84,6 +89,7 @@ impl Core {
             monitor: Arc::default(),
             clock: OnceLock::new(),
             job_ids: JobIds::default(),
+            shared: Mutex::default(),
             random: Generator::of_thread(),
         }
     }

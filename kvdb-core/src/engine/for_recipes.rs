@@ -3,8 +3,9 @@
 //! Recipes get the engine from `Handle::engine`. Calls on the engine bypass wrappers, so they are only for keep-alives,
 //! cleanup and argument validation. User keys must be read and written through the handle.
 
+use std::any::Any;
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime};
 
 use futures_core::stream::BoxStream;
@@ -17,7 +18,8 @@ pub use super::deadline::Deadline;
 pub use super::domain::directory;
 use super::domain::{Domain, RESERVED};
 pub(crate) use super::domain::{check_key, relative_range};
-pub use super::job_ids::{is_hex, is_job_claim, is_job_id, microseconds, unix_microseconds};
+pub use super::inbox::{DomainInbox, EmptyInbox};
+pub use super::job_ids::{is_group_slot, is_hex, is_job_claim, is_job_id, microseconds, unix_microseconds};
 pub use super::keys::{DirectoryPage, DirectoryScan, KeySpan, ScannedDirectory};
 pub use super::lease::{BeforeWrite, HeldKey};
 pub use super::lock::{ChangedLocks, ToTheEnd, is_lock_key};
@@ -58,6 +60,23 @@ impl Engine {
     #[doc(hidden)]
     pub fn now(&self) -> SystemTime {
         self.core.now()
+    }
+
+    /// Returns the state that this handle's recipes share under `name`, and calls `create` unless one of them still has it.
+    #[doc(hidden)]
+    pub fn shared<T: Any + Send + Sync>(&self, name: String, create: impl FnOnce() -> Arc<T>) -> Arc<T> {
+        let mut shared = self.core.shared.lock();
+        if let Some(state) = shared.get(&name).and_then(Weak::upgrade).and_then(|state| state.downcast().ok()) {
+            return state;
+        }
+        if shared.len() == shared.capacity() {
+            shared.retain(|_, state| state.strong_count() > 0);
+            let live = shared.len();
+            shared.reserve(live);
+        }
+        let state = create();
+        shared.insert(name, Arc::<T>::downgrade(&state));
+        state
     }
 
     pub(crate) fn set_clock(&self, clock: impl Fn() -> SystemTime + Send + Sync + 'static) {

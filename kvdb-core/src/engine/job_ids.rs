@@ -66,16 +66,29 @@ pub fn is_job_id(name: &str) -> bool {
         return false;
     };
     let are_options = || {
+        let (options, group) = options.split_once("-g").unwrap_or((options, ""));
         let (period, hash) = options.split_once("-k").map_or((options, None), |(period, hash)| (period, Some(hash)));
         let is_period = |seconds: &str| !seconds.starts_with(['0', '+']) && seconds.parse::<u32>().is_ok();
         (period.is_empty() || period.strip_prefix("-t").is_some_and(is_period))
             && hash.is_none_or(|hash| hash.len() == 24 && is_hex(hash))
+            && is_group(group)
     };
     is_hex(time) && is_hex(serial) && (options.is_empty() || are_options())
 }
 
-/// Returns whether `key` is a worker's claim on a job, in any queue.
+/// Returns whether a text has only the characters of a group's encoded name.
+fn is_group(text: &str) -> bool {
+    text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.%~".contains(&byte))
+}
+
+/// Returns whether `name` is `slot-NUMBER-gGROUP`, which a worker holds beside its claim on a job of that group.
+pub fn is_group_slot(name: &str) -> bool {
+    let slot = name.strip_prefix("slot-").and_then(|slot| slot.split_once("-g"));
+    slot.is_some_and(|(number, group)| is_hex(number) && number.parse::<u32>().is_ok() && is_group(group))
+}
+
+/// Returns whether `key` is a worker's claim on a job or on a group's slot, in any queue.
 pub fn is_job_claim(key: &str) -> bool {
     let mut segments = key.rsplit('/');
-    segments.next().is_some_and(is_job_id) && segments.next() == Some("claims")
+    segments.next().is_some_and(|name| is_job_id(name) || is_group_slot(name)) && segments.next() == Some("claims")
 }

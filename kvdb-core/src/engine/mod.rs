@@ -36,6 +36,7 @@ mod domain;
 mod feed;
 pub(crate) mod for_recipes;
 mod idle;
+mod inbox;
 mod job_ids;
 mod keys;
 mod kvdb;

@@ -195,6 +195,9 @@ pub struct Txn {
     pub allow_when_full: bool,
     /// The [flags](KvPair::flags) of the puts that keep another program's, by key.
     pub(crate) flags: BTreeMap<String, u64>,
+    /// The rows of the store's inbox that the `then` branch consumes. If one is gone, the transaction fails with `Modified`.
+    #[doc(hidden)]
+    pub inbox_rows: Vec<i64>,
 }
 
 /// An internal record that a recipe keeps in the store, hidden from applications.

@@ -319,6 +319,15 @@ impl Handle {
         &self.inner.base
     }
 
+    /// Returns the wall-clock time that recipes use.
+    ///
+    /// This is the system's time, or the simulated time if the handle comes from the simulator. Use it instead of
+    /// `SystemTime::now()` in your own time logic, so that tests can control that logic too.
+    #[must_use]
+    pub fn now(&self) -> std::time::SystemTime {
+        self.engine().now()
+    }
+
     /// Returns a handle to the same engine without the outermost wrapper, or `None` if there is no wrapper.
     pub(crate) fn below_outermost(&self) -> Option<Self> {
         let mut wrappers = self.top().wrappers.clone();

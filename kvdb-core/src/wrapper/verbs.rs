@@ -73,6 +73,9 @@ impl Kvdb for Handle {
     }
 
     async fn snapshot_opts(&self, prefixes: &[&str], options: SnapshotOptions) -> Result<Snapshot> {
+        if options.at.is_none() {
+            self.engine().empty_inbox(self, prefixes, options.timeout).await?;
+        }
         self.top().kvdb.snapshot_opts(prefixes, options).await
     }
 

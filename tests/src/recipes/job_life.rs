@@ -13,11 +13,11 @@ use tokio::sync::{Notify, mpsc};
 
 const HOUR: Duration = Duration::from_hours(1);
 
-async fn next(queue: &Queue) -> Proof<Job> {
+pub(super) async fn next(queue: &Queue) -> Proof<Job> {
     Ok(soon("a job", queue.next()).await??)
 }
 
-async fn ensure_no_keys(kv: &Handle) -> Proof {
+pub(super) async fn ensure_no_keys(kv: &Handle) -> Proof {
     eventually("the deletion of all keys", async || Ok(kv.list("mail").names().await?.is_empty())).await
 }
 

@@ -6,6 +6,7 @@ mod foreign_keys;
 mod job_life;
 mod kept_lease;
 mod lifecycle;
+mod limits;
 mod lock_manager;
 mod membership;
 mod once;
@@ -82,10 +83,19 @@ tests! {
         "13.44 a running job is cancelled, and frees its slot", needs(LEASES) => job_life::cancels_a_running_job;
         "13.45 a pause lets jobs finish, and none start", needs(LEASES) => job_life::pauses;
         "13.46 jobs run by priority, also after a retry or a delay", needs(LEASES) => job_life::priorities;
+        "13.47 two workers keep each group within its limit, and leave no key", needs(LEASES) => limits::groups_stay_within_their_limit;
+        "13.47 every ending lets the oldest blocked job start", needs(LEASES) => limits::every_ending_frees_the_slot;
+        "13.47 a raised limit applies at once, and no limit takes any job", needs(LEASES) => limits::changed_limits;
+        "13.47 any text is a group, and a job of the largest size can be blocked", needs(LEASES) => @alone limits::any_group;
+        "13.47 a group works again after its keys were copied", needs(LEASES) => limits::copied_groups;
+        "13.48 handles share a rate limit, and its burst" => limits::shared_rate;
+        "13.48 a worker chooses its job once it has a permit", needs(LEASES) => limits::throttled_queue;
         "13.29 work that fails or panics is reported and retried", needs(LEASES) => lifecycle::retries;
         "13.31 a refusal that passes does not repeat finished work", needs(LEASES) => lifecycle::records_after_a_refusal;
     }
     EachKind {
+        "13.49 missed periods are skipped", needs(LEASES) => limits::missed_periods;
+        "13.50 only PostgreSQL has an inbox, and an empty one changes nothing", needs(LEASES) => limits::empty_inbox;
         "13.24 a dropped call drops its work and frees its shards", needs(LEASES) => shards::dropped;
         "13.24 closing the handle ends the call and the watch of the owners", needs(LEASES) => shards::closed;
         "13.24 it works in the lock layout of etcd's own clients", needs(LEASES|ETCD_LOCKS) => shards::etcd_layout;

@@ -273,6 +273,11 @@ impl Client {
         self.links.lock().iter().any(|link| link.takes_calls())
     }
 
+    /// Returns whether the handle has no connection through a pooler.
+    pub(crate) fn is_direct(&self) -> bool {
+        self.links.lock().iter().all(|link| link.is_direct)
+    }
+
     /// Opens a connection to the primary.
     async fn add(self: Arc<Self>) -> Result<Arc<Link>> {
         let link = Arc::new(self.connect_with(&self.lookups, |host| self.connect_to(host)).await?);
@@ -405,7 +410,7 @@ async fn ask_on(link: Arc<Link>, call: Call) -> Result<Vec<ReplyRow>> {
 
 /// Runs `work` in its own task, so that it continues even if the caller stops polling. This is not an `async fn`, whose future would
 /// reserve memory for `work`.
-fn in_task<T: Send + 'static>(
+pub(crate) fn in_task<T: Send + 'static>(
     work: impl Future<Output = Result<T>> + Send + 'static,
 ) -> impl Future<Output = Result<T>> {
     let task = tokio::spawn(work);

@@ -165,8 +165,11 @@ impl Link {
 
     /// Runs a query that returns one row.
     pub(crate) async fn row(&self, sql: &str, arguments: &[(&(dyn ToSql + Sync), Type)]) -> Result<Row> {
-        let rows = self.isolated(self.client.query_typed_raw(sql, arguments.to_vec())).await;
-        rows.map_err(read_error)?.pop().ok_or_else(unexpected)
+        self.rows(sql, arguments).await?.pop().ok_or_else(unexpected)
+    }
+
+    pub(crate) async fn rows(&self, sql: &str, arguments: &[(&(dyn ToSql + Sync), Type)]) -> Result<Vec<Row>> {
+        self.isolated(self.client.query_typed_raw(sql, arguments.to_vec())).await.map_err(read_error)
     }
 
     /// Runs an idempotent statement.
@@ -213,8 +216,7 @@ impl Link {
             Some(Parsed::Kept(statement)) => Some(statement.clone()),
             _ => None,
         };
-        let mut arguments: Vec<(&(dyn ToSql + Sync), Type)> = Vec::new();
-        arguments.extend(call.arguments.iter().map(|(value, r#type)| (&**value as _, r#type.clone())));
+        let mut arguments = call.typed_arguments();
         arguments.push((&tag, Type::INT8));
         match kept {
             Some(statement) => {

@@ -5,6 +5,7 @@
 use kvdb_core::{Error, ErrorKind, Result};
 use kvdb_net::invalid;
 
+use crate::call::has_inbox;
 use crate::connection::link::{Link, column};
 use crate::connection::session;
 use crate::error::{INCOMPLETE, NOTICE, empty_table};
@@ -65,6 +66,7 @@ pub(crate) struct Found {
     pub(crate) created: Option<i64>,
     /// Whether a client has written to this copy of the store since its server started. A subscription doesn't count.
     pub(crate) is_written_here: bool,
+    pub(crate) has_inbox: bool,
 }
 
 impl Found {
@@ -95,9 +97,10 @@ fn catalog(schema: &str) -> String {
             ) END AS other,
             own.oid IS NULL AND EXISTS (
                 SELECT FROM pg_proc WHERE pronamespace = space.oid AND proname = 'kvdb_life'
-            ) AS has_remains
+            ) AS has_remains, {} AS has_inbox
         FROM (SELECT) AS one LEFT JOIN pg_namespace space ON nspname = '{schema}'
-        LEFT JOIN pg_proc own ON pronamespace = space.oid AND proname = 'begin_write' AND prosrc LIKE '%1802921058%'"
+        LEFT JOIN pg_proc own ON pronamespace = space.oid AND proname = 'begin_write' AND prosrc LIKE '%1802921058%'",
+        has_inbox(schema)
     )
 }
 
@@ -145,6 +148,7 @@ pub(crate) async fn inspect(link: &Link) -> Result<Found> {
         epoch: column(&hello, "store")?,
         created: column(&hello, "created")?,
         is_written_here: column(&hello, "is_written_here")?,
+        has_inbox: column(&row, "has_inbox")?,
         ..found
     })
 }

@@ -123,10 +123,18 @@ impl Notification {
 impl Signal {
     /// Registers a watch on `range` until the returned `Waker` is dropped.
     pub(crate) fn register(self: &Arc<Self>, range: &KeyRange) -> Waker {
+        self.add(Interest::of(range), range)
+    }
+
+    /// Like [`Signal::register`], but for notifications that have this hash and stand for no key.
+    pub(crate) fn register_hash(self: &Arc<Self>, hash: u32) -> Waker {
+        self.add(Interest::Hash(hash), &KeyRange::all())
+    }
+
+    fn add(self: &Arc<Self>, interest: Interest, range: &KeyRange) -> Waker {
         let id = self.next.fetch_add(1, Relaxed);
         let notify = Arc::new(Notify::new());
-        let watch =
-            Watched { interest: Interest::of(range), bounds: bounds(range), read: None, notify: Arc::clone(&notify) };
+        let watch = Watched { interest, bounds: bounds(range), read: None, notify: Arc::clone(&notify) };
         self.watches.lock().insert(id, watch);
         self.registered.notify_one();
         Waker { id, notify, signal: Arc::clone(self) }

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering::Relaxed};
 
 use kvdb_core::Result;
 use kvdb_net::Attempts;
+use tokio::sync::watch;
 
 use crate::call::Call;
 use crate::config::{Create, PostgresConfig};
@@ -37,6 +38,7 @@ pub(crate) struct Store {
     pub(crate) created: AtomicI64,
     pub(crate) epochs: Epochs,
     pub(crate) subscription: Subscription,
+    pub(crate) has_inbox: watch::Sender<bool>,
 }
 
 impl Store {
@@ -95,7 +97,12 @@ impl Store {
             self.created.store(found.created.unwrap_or(0), Relaxed);
             self.epochs.observe(found.epoch.as_deref().unwrap_or_default().as_bytes());
             self.level.store(found.level, Relaxed);
+            self.note_inbox(found.has_inbox);
         }
+    }
+
+    pub(crate) fn note_inbox(&self, exists: bool) {
+        self.has_inbox.send_if_modified(|known| std::mem::replace(known, exists) != exists);
     }
 
     /// Returns whether a new connection may create or migrate the store.

@@ -16,6 +16,7 @@ mod failovers;
 mod gateways;
 mod groups;
 mod hidden_sessions;
+mod inbox;
 mod incomplete_schema;
 mod leases;
 mod level_1;

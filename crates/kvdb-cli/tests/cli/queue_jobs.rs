@@ -190,3 +190,27 @@ fn jobs_are_retried_and_cancelled_by_their_state_during_a_pause() {
     assert_eq!(kvdb.ok(&["queue", "resume", "mail"]), "mail is resumed\n");
     assert_eq!(kvdb.ok(&["queue", "resume", "mail"]), "mail was not paused\n");
 }
+
+#[test]
+fn a_worker_keeps_a_group_and_a_rate_within_their_limits() {
+    let kvdb = Kvdb::with_store();
+    for value in ["first", "second"] {
+        kvdb.ok(&["queue", "put", "mail", value, "--group", "acme corp"]);
+    }
+    kvdb.ok(&["queue", "put", "mail", "other"]);
+    let work = ["queue", "work", "mail", "--per-group", "1"];
+    let mut holder = kvdb.start(&[&work[..], &["--", "sh", "-c", "echo \"$KVDB_JOB_GROUP\"; exec sleep 600"]].concat());
+    assert_eq!(holder.line(), "acme corp");
+    assert_eq!(kvdb.ok(&[&work[..], &["--count", "1", "--rate", "1/h", "--", "cat"]].concat()), "other");
+    assert!(kvdb.ok(&["get", "rate/mail"]).contains("next"));
+    let blocked: Value =
+        serde_json::from_str(&kvdb.ok(&["queue", "ls", "mail", "--state", "blocked", "--json"])).unwrap();
+    assert_eq!((&blocked["group"], &blocked["value"]), (&json!("acme corp"), &json!("second")));
+    let stats: Value = serde_json::from_str(&kvdb.ok(&["queue", "stats", "mail", "--json"])).unwrap();
+    assert_eq!((&stats["waiting"], &stats["blocked"]), (&json!(1), &json!(1)));
+
+    for rate in ["100", "0/s", "5/0s", "5/", "x/1m"] {
+        kvdb.fails(2, &["queue", "work", "mail", "--rate", rate, "--", "cat"]);
+    }
+    assert!(kvdb.run(&["queue", "install-inbox"]).err.contains("only a store in PostgreSQL"));
+}

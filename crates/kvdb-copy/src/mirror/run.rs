@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kvdb_core::for_recipes::{Deadline, with};
-use kvdb_core::{Error, ErrorKind, Kvdb, LockGuard, LockLayout, LockOptions, Result, Retry};
+use kvdb_core::{Error, ErrorKind, Handle, Kvdb, LockGuard, LockLayout, LockOptions, Result, Retry};
+use kvdb_recipes::internal::empty_inbox;
 use tokio::time::Instant;
 
 use super::assessment::Expectation;
@@ -25,6 +26,8 @@ pub(super) const TTL: Duration = Duration::from_secs(5);
 const LONGEST_OUTAGE: Duration = Duration::from_mins(1);
 /// After both stores were reachable for this long, the next failure counts as a new outage.
 const STEADY_TIME: Duration = Duration::from_secs(10);
+/// How often the source's inbox is emptied.
+const INBOX_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) struct Run {
     pub(super) route: Route,
@@ -111,14 +114,18 @@ impl Run {
 
     /// Takes the lock, and mirrors while it is held.
     async fn lock_and_mirror(&mut self) -> Result<()> {
+        empty_inbox(&self.route.from, &self.route.directory()).await?;
         if !self.settings.delete && !self.is_checked {
             self.refuse_empty_source().await?;
             self.is_checked = true;
         }
         let lock = self.acquire_lock().await?;
         let copy_leases = Arc::clone(&self.copy_leases);
+        let source = self.route.from.clone();
+        let directory = self.route.directory();
         let done = tokio::select! {
             biased;
+            Err(error) = keep_inbox_empty(&source, &directory) => Err(error),
             error = copy_leases.maintain() => Err(error),
             done = self.mirror_while_locked(&lock) => done,
         };
@@ -383,4 +390,13 @@ fn can_continue(error: &Error) -> bool {
     let changed = matches!(error.kind(), ErrorKind::LockLost | ErrorKind::Modified | ErrorKind::AlreadyExists);
     let has_waited = matches!(error.kind(), ErrorKind::LockTimeout { .. });
     changed || *error.kind() == ErrorKind::Timeout || (error.retry() != Retry::Never && !has_waited)
+}
+
+/// Moves the jobs that apps add in SQL into the source, even if no worker is running, so that the mirror copies them.
+async fn keep_inbox_empty(source: &Handle, directory: &str) -> Result<()> {
+    while source.engine().inbox().is_some() {
+        tokio::time::sleep(INBOX_INTERVAL).await;
+        empty_inbox(source, directory).await?;
+    }
+    Ok(())
 }

@@ -12,6 +12,8 @@
 //! If the runner loses the lock, its work is cancelled and it can no longer write the record.
 
 mod calendar;
+#[cfg(feature = "cron")]
+mod cron;
 mod first_seen;
 mod next_tick;
 mod periodic;

@@ -19,6 +19,9 @@ use crate::supervisor::{Ended, Failure, JobTimeout, OnFailure, RetryDelay, Super
 /// keeps running while the machine is suspended.
 const CHECK_INTERVAL: Duration = Duration::from_mins(1);
 
+/// If more periods than this were missed in a row, the last warning covers the rest.
+const MOST_LOGGED_PERIODS: usize = 100;
+
 impl Once {
     /// Sets the period for [`run_until`](Self::run_until), in whole seconds.
     ///
@@ -39,8 +42,8 @@ impl Once {
     /// [`every`](Self::every).
     ///
     /// `next_tick` must return the first tick after the time it is given, or `None` if there are no more ticks. Its
-    /// result must depend only on that argument. Each tick starts a period that lasts until the next tick. See
-    /// `kvdb::guide::periodic_jobs` for an example that uses a cron expression with a time zone.
+    /// result must depend only on that argument. Each tick starts a period that lasts until the next tick. For a cron
+    /// expression, use `Once::cron` instead.
     ///
     /// If the job has no record yet, it waits for its first tick. Deploying a schedule that moves a tick into the past
     /// doesn't trigger a run, unless the same schedule was already deployed before that tick and then rolled back.
@@ -101,7 +104,8 @@ impl Once {
     /// another replica attempts it, and this replica retries after a backoff of 1 to 30 seconds, which jitter shortens by
     /// up to half. Retries continue until an attempt succeeds or the period ends.
     ///
-    /// Work that has already started may run past the end of its period, and missed periods are skipped. While a
+    /// Work that has already started may run past the end of its period, and missed periods are logged as
+    /// `period_skipped` and skipped. While a
     /// replica is idle, it reads the record once a minute so that it notices a [`reset`](Self::reset).
     ///
     /// # Errors
@@ -118,7 +122,8 @@ impl Once {
     {
         let named = |error: Error| error.with_key(self.name.as_str());
         let calendar = Calendar::of(self).map_err(named)?;
-        let mut timetable = Timetable { calendar, started: self.unix_time(), done: None, sighting: None };
+        let mut timetable =
+            Timetable { calendar, started: self.unix_time(), done: None, sighting: None, logged_until: Duration::ZERO };
         timetable.due().map_err(named)?;
         self.job_timeout.check(&self.name)?;
         self.kv.engine().check_lock(&self.name, self.lock_options(Instant::now()))?;
@@ -183,6 +188,37 @@ impl Once {
             number.saturating_sub(1),
             self.key
         );
+    }
+
+    /// Logs each period before the period `number` that has had no successful run, unless this replica has done so.
+    fn warn_of_missed_periods(&self, timetable: &mut Timetable<'_>, number: u64) -> Result<()> {
+        let mut missed = timetable.due()?.map(|due| due.max(timetable.logged_until));
+        if timetable.done.is_none() && self.period.is_some() {
+            // The job was due from this replica's start, which is within a period.
+            missed = missed
+                .map(|due| timetable.calendar.current(due, due))
+                .transpose()?
+                .map(|it| Duration::from_secs(it.number));
+        }
+        timetable.logged_until = Duration::from_secs(number);
+        let time = |second| format_time(Duration::from_secs(second)).unwrap_or_default();
+        for count in 1..=MOST_LOGGED_PERIODS {
+            let Some(skipped) = missed.map(|tick| tick.as_secs()).filter(|tick| *tick < number) else { break };
+            let rest = if count == MOST_LOGGED_PERIODS {
+                format!(", and so is each one before {}", time(number))
+            } else {
+                String::new()
+            };
+            tracing::warn!(
+                event = "period_skipped",
+                job = self.name,
+                number = skipped,
+                "the period that began at {} ended without a successful run, and is skipped{rest}",
+                time(skipped)
+            );
+            missed = timetable.calendar.after(skipped)?;
+        }
+        Ok(())
     }
 
     /// Sleeps until the job is due, but for at most a minute. If it has slept a full minute and the job is still not due,
@@ -266,6 +302,10 @@ impl Once {
             if !is_due() || timetable.due()?.is_none_or(|due| due > self.unix_time()) {
                 lock.release().await;
                 break;
+            }
+            // After a reset, the record doesn't say which periods have run.
+            if turn.last.as_ref().is_none_or(|record| record.token != 0) {
+                self.warn_of_missed_periods(timetable, number)?;
             }
             turn.next = Some(ends).filter(|ends| *ends != Duration::MAX);
             turn.refusal_limit = self.ttl.unwrap_or_else(|| self.kv.lock_ttl());

@@ -37,6 +37,8 @@ pub(super) struct Timetable<'a> {
     pub(super) done: Option<Done>,
     /// Used only while `done` is `None`.
     pub(super) sighting: Option<Sighting>,
+    /// The missed periods that begin before this time have been logged.
+    pub(super) logged_until: Duration,
 }
 
 impl Timetable<'_> {
@@ -128,6 +130,7 @@ mod tests {
             started: started * HOUR,
             done: Some(done),
             sighting: None,
+            logged_until: Duration::ZERO,
         }
     }
 

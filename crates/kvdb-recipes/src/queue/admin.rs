@@ -3,12 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
+use kvdb_core::backend::InboxCount;
 use kvdb_core::for_recipes::{is_job_id, with};
 use kvdb_core::{Bytes, Error, ErrorKind, Handle, KvPair, Kvdb as _, KvdbExt as _, ListOptions, Result, Target};
 
-use super::Queue;
 use super::layout::{Claim, Directory, JobKeys, JobState, KeyEntry, LastFailure, queue_of};
 use super::listing::{self, Claims, JobInfo};
+use super::{Queue, inbox};
 
 /// With more dead jobs than this, listing their reasons is faster than reading each one.
 const MOST_SINGLE_READS: usize = 64;
@@ -22,6 +23,12 @@ const MOST_SINGLE_READS: usize = 64;
 pub struct QueueStats {
     /// The number of jobs that are due and that no worker holds.
     pub waiting: u64,
+    /// The number of waiting jobs that are [blocked](JobState::Blocked) by their group's limit.
+    pub blocked: u64,
+    /// The number of waiting jobs that are still in the [SQL inbox](Queue::install_inbox), including those that are due later.
+    pub in_inbox: u64,
+    /// The number of rows in the SQL inbox that cannot become jobs. They are in no other count.
+    pub rejected: u64,
     /// The number of jobs that a worker holds, or that are waiting for their next attempt because they have failed or
     /// their worker has died.
     pub claimed: u64,
@@ -64,7 +71,7 @@ impl Queue {
     /// # Errors
     /// Returns one of the [common errors](kvdb_core::Kvdb#errors) if listing the keys fails.
     pub async fn len(&self) -> Result<u64> {
-        self.layout().unfinished_jobs().count(&self.kv).await
+        Ok(self.inbox_count().await?.waiting + self.layout().unfinished_jobs().count(&self.kv).await?)
     }
 
     /// Returns whether all jobs are finished or dead.
@@ -72,7 +79,8 @@ impl Queue {
     /// # Errors
     /// Returns one of the [common errors](kvdb_core::Kvdb#errors) if listing the keys fails.
     pub async fn is_empty(&self) -> Result<bool> {
-        Ok(self.layout().unfinished_jobs().first_keys(&self.kv, 1).await?.is_empty())
+        Ok(self.inbox_count().await?.waiting == 0
+            && self.layout().unfinished_jobs().first_keys(&self.kv, 1).await?.is_empty())
     }
 
     /// Counts the jobs in each state.
@@ -84,30 +92,46 @@ impl Queue {
     pub async fn stats(&self) -> Result<QueueStats> {
         let layout = self.layout();
         let now = self.now();
+        let inbox = self.inbox_count().await?;
         let dead = layout.all_of(Directory::Dead);
         let (claims, dead, is_paused) = tokio::try_join!(Claims::read(self), dead.count(&self.kv), self.is_paused())?;
         let mut jobs = 0_u64;
         let mut in_backoff = 0;
         let mut scheduled = 0;
-        let mut oldest_due = None;
+        let mut blocked = 0;
+        let mut oldest_due = inbox.first_due.filter(|due| *due <= now);
         let count = |key: String| {
             jobs += 1;
             let unclaimed = JobState::of(layout, &key, None, now);
             in_backoff += u64::from(unclaimed == JobState::Retrying);
+            blocked += u64::from(unclaimed == JobState::Blocked);
             scheduled += u64::from(unclaimed == JobState::Scheduled);
             oldest_due = oldest_due.into_iter().chain(listing::waiting_since(layout, &key, &claims, now)).min();
         };
         layout.unfinished_jobs().each_key(&self.kv, count).await?;
         let claimed = claims.len() as u64 + in_backoff;
         let retrying = claims.ids(Claim::Failed).count() as u64 + in_backoff;
-        let waiting = jobs.saturating_sub(scheduled + claimed);
+        let waiting = jobs.saturating_sub(scheduled + claimed).max(blocked) + inbox.waiting;
         let oldest_due = oldest_due.filter(|_| waiting > 0);
-        Ok(QueueStats { waiting, claimed, retrying, scheduled, dead, oldest_due, is_paused })
+        let InboxCount { waiting: in_inbox, rejected, .. } = inbox;
+        Ok(QueueStats {
+            waiting,
+            blocked,
+            in_inbox,
+            rejected,
+            claimed,
+            retrying,
+            scheduled,
+            dead,
+            oldest_due,
+            is_paused,
+        })
     }
 
     /// Returns the first `limit` jobs that are in the given state.
     ///
-    /// Jobs are sorted by when they are due, and waiting jobs by their priority first. Jobs that have ended are sorted by id.
+    /// Jobs are sorted by when they are due, and waiting jobs by their priority first. Jobs that have ended are sorted by id. If
+    /// more than `limit` jobs are blocked, you get those of the first groups by name.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> kvdb::Result<()> {
@@ -190,8 +214,8 @@ impl Queue {
     /// # Errors
     /// Returns one of the [common errors](kvdb_core::Kvdb#errors) if listing the keys fails.
     pub async fn names(kv: &Handle) -> Result<Vec<String>> {
+        let mut names = BTreeSet::from_iter(inbox::counts(kv, "").await?.into_iter().map(|count| count.queue));
         let mut pages = kv.list_opts(Target::Tree(""), with!(ListOptions::default(), keys_only = true)).await?;
-        let mut names = BTreeSet::new();
         while let Some(page) = pages.next().await.transpose()? {
             names.extend(page.names.iter().filter_map(|key| queue_of(key)).map(str::to_owned));
         }

@@ -95,6 +95,18 @@ impl Candidates {
         self.free.clear();
     }
 
+    pub(super) fn len(&self) -> usize {
+        self.again.len() + self.free.len()
+    }
+
+    /// Like [`Candidates::clear`], but also makes the next search a new one, if clones share their searches.
+    pub(super) fn forget(&mut self) {
+        self.clear();
+        if let Strategy::Single(picks) = &mut self.strategy {
+            *picks = None;
+        }
+    }
+
     /// Drops the ids that are too old, and returns whether none is left.
     pub(super) fn needs_search(&mut self) -> bool {
         if self.stale_at.is_some_and(|at| at <= Instant::now()) {
@@ -125,11 +137,12 @@ impl Candidates {
         Ok(found.hints)
     }
 
-    /// Removes and returns the next jobs to claim. Skips any job that has a lost attempt in `finishes`, because a batch
-    /// may write each key only once.
+    /// Removes and returns the next jobs to claim. Skips any job that has a lost attempt in `finishes`, or wants its slot,
+    /// because a batch may write each key only once.
     pub(super) fn take(&mut self, count: usize, finishes: &[Arc<Job>]) -> Vec<Candidate> {
         let next = std::iter::from_fn(|| self.again.pop_front().or_else(|| self.free.pop_front()));
         let mut ids: HashSet<Arc<str>> = finishes.iter().map(|job| job.id.as_str().into()).collect();
+        let next = next.filter(|it| it.slot.is_none() || finishes.iter().all(|job| job.slot() != it.slot.as_ref()));
         let mut taken = Vec::from_iter(next.filter(|it| ids.insert(Arc::clone(&it.id))).take(count));
         let is_winning = matches!(&self.strategy, Strategy::Runs(runs) if runs.is_winning());
         for candidate in &mut taken {

@@ -20,11 +20,11 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::layout::{
-    Candidate, ClaimReply, Directory, FailedAttempt, LastFailure, Layout, ParkedReply, Parking, Pause, Tries,
+    Candidate, ClaimReply, Directory, FailedAttempt, LastFailure, Layout, Line, ParkedReply, Parking, Pause, Tries,
 };
 use super::leases::{self, ClaimLease};
 use super::outcome::{log_if_failed, report_buried};
-use super::{Job, Queue};
+use super::{Job, Queue, groups};
 use crate::supervisor::can_pass;
 
 pub(super) enum ClaimOutcome {
@@ -154,7 +154,10 @@ async fn prepare(queue: &Queue, candidate: Candidate) -> Result<ControlFlow<Clai
         return Ok(ControlFlow::Continue((SentRequest::Read(candidate), txn)));
     }
     let mut lease = leases::take(queue).await?;
-    (lease.set_job)(Some(&candidate.id));
+    match &candidate.slot {
+        Some(slot) => (lease.set_keys)(&[&candidate.id, slot.name()]),
+        None => (lease.set_keys)(&[&candidate.id]),
+    }
     let txn = layout.claim(&candidate, &lease.kept.id, &queue.worker_id.clone().unwrap_or_else(process_id));
     let claim = SentClaim {
         queue: queue.clone(),
@@ -299,6 +302,10 @@ impl SentClaim {
     async fn confirm(self, claim: &KvPair, value: Bytes) -> Result<ClaimOutcome> {
         if self.candidate.is_parked() {
             self.queue.shared.finder.forget(self.candidate.key(self.queue.layout()));
+        }
+        if let Some(line) = Line::of(&self.candidate.id).filter(|_| self.candidate.ends_its_line) {
+            // If this fails, a later search closes the line.
+            let _ = Box::pin(groups::close_if_empty(&self.queue, &line)).await;
         }
         let engine = self.queue.kv.engine();
         let fence = engine.fence(claim)?;

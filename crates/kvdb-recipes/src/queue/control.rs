@@ -3,9 +3,9 @@
 use kvdb_core::backend::Backoff;
 use kvdb_core::{KvPair, KvdbExt as _, Result, Watch, txn};
 
-use super::layout::{JobKeys, JobState, Layout};
+use super::layout::{JobKeys, JobState, Layout, Line};
 use super::outcome::{Outcome, OutcomeReporter};
-use super::{JobInfo, Queue, listing, watch_ended};
+use super::{JobInfo, Queue, groups, listing, watch_ended};
 use crate::supervisor::is_interruption;
 
 /// A watch on the key that stores an unfinished job. Every ending deletes that key.
@@ -67,7 +67,7 @@ impl Queue {
         }
     }
 
-    /// Removes a job that is waiting for a worker, for its scheduled time, or for its next attempt.
+    /// Removes a job that is waiting for a worker, for its group, for its scheduled time, or for its next attempt.
     ///
     /// Returns `false` if the job is currently running, has already finished, or has been dead-lettered. To stop a
     /// running job too, use [`cancel_running`](Self::cancel_running).
@@ -109,6 +109,10 @@ impl Queue {
                 // The worker of a running job reports its attempt.
                 if state != JobState::Running {
                     OutcomeReporter::new(self, id, None).report(Outcome::Cancelled);
+                }
+                if let Some(line) = Line::of(id).filter(|_| state == JobState::Blocked) {
+                    // If this fails, a worker closes the line.
+                    let _ = groups::close_if_empty(self, &line).await;
                 }
                 return Ok(true);
             }

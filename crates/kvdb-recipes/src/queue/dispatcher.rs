@@ -18,7 +18,8 @@ use tokio::time::Instant;
 use super::candidates::Candidates;
 use super::claim::{ClaimOutcome, Replies, claim_and_finish};
 use super::finder::WaitHints;
-use super::layout::{Candidate, key_hash};
+use super::layout::{Candidate, Slot, key_hash};
+use super::throttle::Permits;
 use super::waiter::{Heartbeat, Waiter};
 use super::{Job, Queue};
 use crate::supervisor::{Owned as _, Supervisor};
@@ -91,6 +92,8 @@ pub(super) struct Dispatcher<'a> {
     /// A finish has failed. The dispatcher neither claims nor waits for jobs until that finish has succeeded or its job is lost.
     is_retrying_finish: bool,
     candidates: Candidates,
+    /// `None` unless the queue has a rate limit.
+    permits: Option<Permits<'a>>,
     position: Position,
     heartbeat: Heartbeat,
     hints: WaitHints,
@@ -121,6 +124,7 @@ impl<'a> Dispatcher<'a> {
             done: VecDeque::new(),
             is_retrying_finish: false,
             candidates: Candidates::new(queue),
+            permits: queue.throttle.as_ref().map(Permits::new),
             position: Position::Busy,
             heartbeat: Heartbeat::default(),
             hints: WaitHints::default(),
@@ -134,6 +138,7 @@ impl<'a> Dispatcher<'a> {
     /// Runs until the call has stopped, and all its slots are free.
     pub(super) async fn run(mut self) -> Result<()> {
         self.queue.shared.sweeper.start(self.queue);
+        self.queue.shared.mover.start(self.queue);
         self.heartbeat.clone().during(self.dispatch()).await
     }
 
@@ -144,7 +149,8 @@ impl<'a> Dispatcher<'a> {
             self.collect_ends();
             self.paused_until.take_if(|until| *until <= Instant::now());
             let is_stopping = self.supervisor.is_stopping();
-            let is_paused = self.paused_until.is_some() || self.is_retrying_finish;
+            let lacks_permit = self.permits.as_ref().is_some_and(Permits::is_pending);
+            let is_paused = self.paused_until.is_some() || self.is_retrying_finish || lacks_permit;
             let may_claim = !is_stopping && !is_paused && !matches!(self.position, Position::Idle(_));
             let result = if may_claim && self.running < self.slots {
                 self.finish_and_claim().await.inspect(|()| claim_backoff.reset())
@@ -154,6 +160,10 @@ impl<'a> Dispatcher<'a> {
                     finish_backoff.pause().await;
                 }
                 continue;
+            } else if may_claim && self.hints.must_search_again && self.queue.is_supervised {
+                // Even without a free slot, keep moving a full group's backlog out of the way of the jobs behind it.
+                self.candidates.forget();
+                self.candidates.search(self.queue, false).await.map(|hints| self.hints = hints)
             } else if is_stopping && !matches!(self.position, Position::Busy) {
                 self.leave().await;
                 continue;
@@ -170,6 +180,7 @@ impl<'a> Dispatcher<'a> {
                 self.paused_until = Instant::now().checked_add(claim_backoff.next_after(&error));
                 self.position = Position::Busy;
                 self.candidates.clear();
+                self.permits.iter_mut().for_each(Permits::clear);
                 // Retry the finishes alone, since the store may have rejected their batch only because of its claims.
                 let _ = self.finish().await;
                 if !self.supervisor.is_stopping() {
@@ -179,7 +190,7 @@ impl<'a> Dispatcher<'a> {
         }
     }
 
-    /// Waits until a slot ends, a job may be free, the backoff is over, or the call stops.
+    /// Waits until a slot ends, a job may be free, a permit arrives, the backoff is over, or the call stops.
     async fn wait(&mut self, is_stopping: bool) -> Result<()> {
         let pause = self.paused_until.filter(|_| !is_stopping);
         let pause = pause.map(|until| self.supervisor.pause(until.saturating_duration_since(Instant::now())));
@@ -187,11 +198,13 @@ impl<'a> Dispatcher<'a> {
             Position::Idle(waiter) => Some(waiter.wait(self.queue, self.hints)),
             Position::Busy | Position::First(_) => None,
         };
+        let permits = self.permits.as_mut().filter(|permits| permits.is_pending() && !is_stopping);
         let end = tokio::select! {
             biased;
             Some(end) = self.ends.recv() => Some(end),
             () = self.supervisor.stopped(), if !is_stopping => return Ok(()),
             Some(paused) = OptionFuture::from(pause) => return paused,
+            Some(received) = OptionFuture::from(permits.map(Permits::receive)) => return received,
             Some(woken) = OptionFuture::from(woken) => woken.map(|()| None)?,
         };
         match end {
@@ -232,14 +245,20 @@ impl<'a> Dispatcher<'a> {
 
     async fn finish_and_claim(&mut self) -> Result<()> {
         let sends_batches = self.queue.batch_store().is_some();
-        if !sends_batches {
-            // Finish first, so that the claims can reuse the finished jobs' leases. On ZooKeeper, each lease is a connection.
+        let needs_search = self.candidates.needs_search();
+        if !sends_batches || (needs_search && self.done.iter().any(|job| job.slot().is_some())) {
+            // Finish first, so that the search finds the finished jobs' slots free, and the claims can reuse their leases. On ZooKeeper,
+            // each lease is a connection.
             self.finish().await?;
         }
         if self.candidates.needs_search() {
             let has_watch_lock = matches!(self.position, Position::First(_));
             self.hints = self.candidates.search(self.queue, has_watch_lock).await?;
             if self.candidates.is_empty() {
+                self.permits.iter_mut().for_each(Permits::clear);
+                if self.hints.must_search_again {
+                    return self.finish().await;
+                }
                 let waiter = self.take_waiter().unwrap_or_else(|| Waiter::enter(self.queue, &self.heartbeat));
                 self.position = Position::Idle(waiter);
                 return Ok(());
@@ -248,12 +267,18 @@ impl<'a> Dispatcher<'a> {
         if self.supervisor.is_stopping() {
             return Ok(());
         }
-        if sends_batches && self.slots >= FEWEST_SLOTS_TO_OVERLAP && matches!(self.position, Position::Busy) {
+        let mut most = if sends_batches { self.most_in_batch() } else { MOST_SINGLE_CLAIMS };
+        if let Some(permits) = &mut self.permits {
+            most = permits.hold_or_request(most.min(self.slots - self.running).min(self.candidates.len()));
+            if most == 0 {
+                self.candidates.forget();
+                return Ok(());
+            }
+        } else if sends_batches && self.slots >= FEWEST_SLOTS_TO_OVERLAP && matches!(self.position, Position::Busy) {
             return self.overlap_batches().await;
         }
         let finishes = if sends_batches { self.take_finishes(MOST_IN_BATCH) } else { Vec::new() };
         let free = self.slots.saturating_sub(self.running + self.done.len());
-        let most = if sends_batches { self.most_in_batch() } else { MOST_SINGLE_CLAIMS };
         let candidates = self.candidates.take(free.min(self.most_claims).min(most).min(self.batch_limit), &finishes);
         // In a burst, the next waiter gets the lock while this one claims.
         let early = if self.candidates.is_empty() { None } else { self.take_waiter() };
@@ -324,11 +349,12 @@ impl<'a> Dispatcher<'a> {
         let most_bytes = self.most_bytes();
         let mut bytes = 0;
         // `done` can contain both a lost attempt and the next attempt of one job, but a transaction may write each key
-        // only once. After an import, two jobs can also share the entry for a key.
+        // only once. A lost attempt's slot can have a new holder too. After an import, two jobs can share the entry for a key.
         let mut ids = HashSet::new();
         let fitting = self.done.iter().take(most.min(self.batch_limit)).take_while(|job| {
             bytes += job.value.len();
-            (ids.is_empty() || bytes <= most_bytes) && ids.insert(key_hash(&job.id).unwrap_or(&job.id))
+            let mut names = [key_hash(&job.id).unwrap_or(&job.id)].into_iter().chain(job.slot().map(Slot::name));
+            (ids.is_empty() || bytes <= most_bytes) && names.all(|name| ids.insert(name))
         });
         let count = fitting.count();
         self.done.drain(..count).collect()
@@ -363,7 +389,18 @@ impl<'a> Dispatcher<'a> {
         for claimed in replies.claims {
             match claimed {
                 Ok(ClaimOutcome::Won(claim)) => {
-                    let job = claim.into_job()?;
+                    let turn = self.permits.as_mut().map(Permits::spend);
+                    // `run_until` waits for the turn in the job's slot. `next` waits here, so that dropping it gives the job back.
+                    let is_in_time = match turn {
+                        Some(Some(turn)) => self.queue.is_supervised || turn.arrive().await,
+                        Some(None) => false,
+                        None => true,
+                    };
+                    if !is_in_time {
+                        continue;
+                    }
+                    let mut job = claim.into_job()?;
+                    job.turn = turn.flatten();
                     largest = largest.max(Some(job.value.len()));
                     self.running += usize::from(self.starts.send(job).is_ok());
                 }

@@ -15,12 +15,12 @@ use super::Queue;
 #[debug("{kept:?}")]
 pub(super) struct ClaimLease {
     pub(super) kept: KeptLease,
-    pub(super) set_job: Box<SetJob>,
+    pub(super) set_keys: Box<SetKeys>,
 }
 
-/// Sets which job's claim belongs on a lease. The engine deletes all other claims on that lease, because finished jobs'
+/// Sets which names in `claims/` belong on a lease. The engine deletes all other claims on that lease, because finished jobs'
 /// claims can reappear if the store loses its latest writes.
-type SetJob = dyn FnMut(Option<&str>) + Send + Sync;
+type SetKeys = dyn FnMut(&[&str]) + Send + Sync;
 
 /// The leases that carry no claim. One is kept for the next job, and the others are revoked once they have been unused
 /// for a TTL.
@@ -44,13 +44,13 @@ pub(super) async fn take(queue: &Queue) -> Result<ClaimLease> {
         return Ok(spare.lease);
     }
     let kept = queue.kv.lease(queue.ttl).keep_alive().await?;
-    Ok(ClaimLease { set_job: Box::new(queue.kv.engine().sweep(&kept, &queue.layout().sample_claim())?), kept })
+    Ok(ClaimLease { set_keys: Box::new(queue.kv.engine().sweep(&kept, &queue.layout().sample_claim())?), kept })
 }
 
 /// Returns a lease to the pool. The lease must not carry a claim.
 pub(super) fn keep(queue: &Queue, mut lease: ClaimLease) {
     lease.kept.revoke_on_drop(true);
-    (lease.set_job)(None);
+    (lease.set_keys)(&[]);
     let mut leases = queue.shared.leases.lock();
     leases.spares.push(Spare { lease, since: Instant::now() });
     if leases.spares.len() > 1 && !leases.is_trimming {

@@ -10,7 +10,7 @@ use kvdb_core::{Bytes, KvPair, KvdbExt as _, Result};
 
 use super::Queue;
 use super::layout::{
-    Claim, Directory, JobKeys, JobName, JobState, KeyEntry, LastFailure, Layout, Priority, Record, Tries,
+    Claim, Directory, JobKeys, JobName, JobState, KeyEntry, LastFailure, Layout, Priority, Record, Tries, group_name,
 };
 
 /// Information about a job, returned by [`Queue::jobs`] and [`Queue::job`].
@@ -42,6 +42,8 @@ pub struct JobInfo {
     pub priority: Priority,
     /// The job's [key](Queue::with_key).
     pub key: Option<String>,
+    /// The job's [group](Queue::group).
+    pub group: Option<String>,
     /// The [name](Queue::id) of the worker that holds a running job.
     pub worker: Option<String>,
     /// The time at which the job was finished, cancelled or dead-lettered, according to the clock of the process that did so.
@@ -166,6 +168,7 @@ async fn copies(queue: &Queue, claims: &Claims, state: JobState, limit: usize, n
             copies = [claimed(Claim::Failed, usize::MAX).await?, later(Directory::Failed).await?].concat()
         }
         JobState::Scheduled => copies = later(Directory::Scheduled).await?,
+        JobState::Blocked => copies = layout.all_of(Directory::Blocked).first_pairs(kv, limit).await?,
         JobState::Dead => return layout.all_of(Directory::Dead).first_pairs(kv, limit).await,
         JobState::Finished => return records(Directory::Finished).await,
         JobState::Cancelled => return records(Directory::Cancelled).await,
@@ -194,7 +197,7 @@ pub(super) fn describe(queue: &Queue, id: &str, keys: &JobKeys) -> Option<JobInf
 
 /// Returns when the job under `key` became due, or `None` if it is not waiting.
 pub(super) fn waiting_since(layout: Layout<'_>, key: &str, claims: &Claims, now: SystemTime) -> Option<SystemTime> {
-    let is_waiting = claims.state(layout, key, now) == Some(JobState::Waiting);
+    let is_waiting = matches!(claims.state(layout, key, now), Some(JobState::Waiting | JobState::Blocked));
     time_in_name(layout, key).filter(|_| is_waiting).map(|due| due.min(now))
 }
 
@@ -226,7 +229,7 @@ impl StoredJob<'_> {
         let is_parked = copy.is_some_and(|copy| layout.parked_name(&copy.key).is_some());
         let due = match state {
             // A delayed job that was made due has a later time in its id.
-            JobState::Waiting | JobState::Running => named.map(|due| due.min(now)),
+            JobState::Waiting | JobState::Blocked | JobState::Running => named.map(|due| due.min(now)),
             JobState::Retrying if !is_parked => failure.retry_at,
             JobState::Retrying | JobState::Scheduled => named,
             JobState::Dead | JobState::Finished | JobState::Cancelled => None,
@@ -241,6 +244,7 @@ impl StoredJob<'_> {
             value: copy.map(|copy| copy.value.clone()).unwrap_or_default(),
             priority: Priority::of(id),
             key: key.map(str::to_owned),
+            group: group_name(id),
             worker: claim.and_then(Claim::worker).map(str::to_owned),
             ended_at: if state == JobState::Dead { failure.at } else { record.as_ref().map(|record| record.at) },
             result: record.and_then(|record| record.result),

@@ -10,6 +10,8 @@
 //! | [`dispatcher`], [`candidates`] | the claim loop, which claims and finishes many jobs with one request |
 //! | [`next`], [`worker`] | how [`Queue::next`] and [`Queue::run_until`] run that loop |
 //! | [`leases`], [`restored`] | the leases of claims, and claims that have lost theirs in an import |
+//! | [`groups`], [`throttle`] | limit how many jobs of a group run, and how often jobs start |
+//! | [`inbox`] | moves the jobs that apps have added in SQL into the queue |
 //! | [`sweeper`] | deletes the records of ended jobs |
 //! | [`new_job`], [`control`], [`admin`], [`listing`] | the methods for producers and operators |
 //!
@@ -28,6 +30,8 @@ mod claim;
 mod control;
 mod dispatcher;
 mod finder;
+mod groups;
+pub(crate) mod inbox;
 mod job;
 mod layout;
 mod leases;
@@ -38,6 +42,7 @@ mod outcome;
 mod restored;
 mod retry_policy;
 mod sweeper;
+mod throttle;
 mod waiter;
 mod worker;
 
@@ -52,6 +57,7 @@ use tokio::time::Instant;
 
 pub use self::admin::{DeadJob, QueueStats};
 use self::finder::JobFinder;
+use self::inbox::Mover;
 pub use self::job::Job;
 use self::layout::Layout;
 pub use self::layout::{JobState, Priority};
@@ -60,6 +66,7 @@ pub use self::listing::JobInfo;
 pub use self::new_job::{Delayed, NewJob};
 use self::retry_policy::RetryPolicy;
 use self::sweeper::Sweeper;
+use self::throttle::Throttle;
 pub use self::worker::RunningJob;
 use super::supervisor::{DEFAULT_DRAIN, JobTimeout, OnFailure, RetryDelay, is_interruption};
 
@@ -94,7 +101,7 @@ const SPREAD_LASTS: Duration = Duration::from_secs(1);
 /// ```
 ///
 /// A job can have a [delay](Self::after), a [priority](Self::priority), a [key](Self::with_key) that prevents duplicates,
-/// and [a record](Self::keep_finished) of its result. To write your own worker loop, use [`next`](Self::next), which
+/// a [group](Self::group), and [a record](Self::keep_finished) of its result. To write your own worker loop, use [`next`](Self::next), which
 /// claims a single job.
 ///
 /// A job can run twice. If a worker dies or loses its job, another worker receives the job, even if the first had just
@@ -138,6 +145,8 @@ pub struct Queue {
     ttl: Duration,
     worker_id: Option<String>,
     concurrency: usize,
+    per_group: Option<u32>,
+    throttle: Option<Throttle>,
     drain: Duration,
     job_timeout: JobTimeout,
     backoff: Option<RetryDelay>,
@@ -159,6 +168,7 @@ struct QueueState {
     /// Counts the claims in flight: each holds a clone of this `Arc`.
     claiming: Arc<()>,
     sweeper: Sweeper,
+    mover: Mover,
     created: Instant,
 }
 
@@ -171,6 +181,7 @@ impl QueueState {
             claims_checked: Mutex::default(),
             claiming: Arc::default(),
             sweeper: Sweeper::default(),
+            mover: Mover::default(),
             created: Instant::now(),
         })
     }
@@ -190,6 +201,8 @@ impl Queue {
             ttl,
             worker_id: None,
             concurrency: 1,
+            per_group: None,
+            throttle: None,
             drain: DEFAULT_DRAIN,
             job_timeout: JobTimeout::default(),
             backoff: None,
@@ -435,6 +448,10 @@ impl Queue {
 
     fn layout(&self) -> Layout<'_> {
         Layout { queue: &self.name }
+    }
+
+    fn watch_lock(&self) -> String {
+        self.layout().watch_lock(self.per_group)
     }
 
     const fn retry_policy(&self) -> RetryPolicy {

@@ -1,4 +1,4 @@
-//! Adds jobs: with a due time (contract 13.36), a priority (13.46), a record (13.43) or a key (13.42).
+//! Adds jobs: with a due time (contract 13.36), a priority (13.46), a record (13.43), a key (13.42) or a group (13.47).
 
 use std::time::{Duration, SystemTime};
 
@@ -20,7 +20,7 @@ const REPEAT_MARGIN: Duration = Duration::from_secs(30);
 
 /// A builder for adding jobs with options.
 ///
-/// Start with [`Queue::after`], [`at`](Queue::at), [`priority`](Queue::priority), [`keep_finished`](Queue::keep_finished)
+/// Start with [`Queue::after`], [`at`](Queue::at), [`priority`](Queue::priority), [`group`](Queue::group), [`keep_finished`](Queue::keep_finished)
 /// or [`with_key`](Queue::with_key), add further options in any order, and end with a `put` method:
 ///
 /// ```
@@ -41,7 +41,7 @@ const REPEAT_MARGIN: Duration = Duration::from_secs(30);
 pub struct NewJob<'a, K = ()> {
     queue: &'a Queue,
     due: Due,
-    options: IdOptions,
+    options: IdOptions<'a>,
     key: K,
 }
 
@@ -60,7 +60,7 @@ struct Place {
     key: String,
 }
 
-impl<K> NewJob<'_, K> {
+impl<'a, K> NewJob<'a, K> {
     /// See [`Queue::after`].
     pub const fn after(mut self, delay: Duration) -> Self {
         self.due = Due::After(delay);
@@ -85,6 +85,12 @@ impl<K> NewJob<'_, K> {
         self
     }
 
+    /// See [`Queue::group`].
+    pub const fn group(mut self, group: &'a str) -> Self {
+        self.options.group = Some(group);
+        self
+    }
+
     fn place(&self, key: Option<&str>) -> Place {
         let engine = self.queue.kv.engine();
         let id = match self.due {
@@ -99,7 +105,7 @@ impl<K> NewJob<'_, K> {
 
 impl<'a> NewJob<'a> {
     pub(super) const fn new(queue: &'a Queue) -> Self {
-        let options = IdOptions { priority: Priority::Normal, kept_for: Duration::ZERO };
+        let options = IdOptions { priority: Priority::Normal, kept_for: Duration::ZERO, group: None };
         Self { queue, due: Due::After(Duration::ZERO), options, key: () }
     }
 
@@ -192,9 +198,8 @@ impl NewJob<'_, String> {
         if let Some(owner) = self.owner(found.as_ref()).await? {
             return Ok(owner);
         }
-        let Place { id, key } = self.place(Some(&self.key));
-        tx.put(&key, value)?;
-        tx.write(self.queue.layout().put_key_entry(KeyEntry { id: &id, key: &self.key }))?;
+        let (id, writes) = self.writes(value.into_value());
+        writes.into_iter().try_for_each(|write| tx.write(write).map(drop))?;
         Ok(id)
     }
 
@@ -210,12 +215,18 @@ impl NewJob<'_, String> {
         self.put_in(tx, to_json(value)?).await
     }
 
+    /// Returns a new id, and the writes that add the job and take its key.
+    pub(super) fn writes(&self, value: kvdb_core::Bytes) -> (String, Vec<TxnOp>) {
+        let Place { id, key } = self.place(Some(&self.key));
+        let entry = self.queue.layout().put_key_entry(KeyEntry { id: &id, key: &self.key });
+        (id, vec![txn::put(key, value), entry])
+    }
+
     /// Adds the job. Sets `doubt` to the error of a write whose outcome is unknown.
     async fn add(&self, value: kvdb_core::Bytes, doubt: &mut Option<Error>) -> Result<String> {
         let queue = self.queue;
         let entry = queue.key_entry(&self.key)?;
-        let Place { id, key } = self.place(Some(&self.key));
-        let then = vec![txn::put(key, value), queue.layout().put_key_entry(KeyEntry { id: &id, key: &self.key })];
+        let (id, then) = self.writes(value);
         let mut add = with!(Txn::default(), when = vec![txn::absent(&entry)], then, otherwise = vec![txn::get(&entry)]);
         let began = Instant::now();
         loop {
@@ -241,7 +252,7 @@ impl NewJob<'_, String> {
     }
 
     /// Returns the id in a key's entry, unless that job is gone.
-    async fn owner(&self, entry: Option<&KvPair>) -> Result<Option<String>> {
+    pub(super) async fn owner(&self, entry: Option<&KvPair>) -> Result<Option<String>> {
         let Some(KeyEntry { id, .. }) = entry.and_then(KeyEntry::read) else { return Ok(None) };
         let Queue { kv, .. } = self.queue;
         let layout = self.queue.layout();

@@ -1,6 +1,6 @@
 //! Checks the claims for two kinds of key that no worker wrote.
 //!
-//! An import or a mirror copies a running job's claim but not its lease, so the claim would never expire. It is deleted.
+//! An import or a mirror copies a running job's claim and slot but not their lease, so they would never expire. They are deleted.
 //! A foreign key is left alone, but the finder must know about it, because the counting search would count it as a claim.
 
 use std::ops::Bound;
@@ -10,7 +10,7 @@ use kvdb_core::{ErrorKind, KvPair, KvdbExt as _, Result};
 use tokio::time::Instant;
 
 use super::Queue;
-use super::layout::{AFTER_ALL_NAMES, Claim, Directory, FIRST_NAME, Layout};
+use super::layout::{AFTER_ALL_SLOTS, Claim, Directory, FIRST_NAME, Layout};
 
 /// Checks the claims, unless a clone has done so within `interval`. Returns when the worker must search again: when the next check is
 /// due, or now if the last search may have missed a job.
@@ -38,7 +38,7 @@ pub(super) async fn check_claims(queue: &Queue, interval: Duration) -> Result<Op
 /// is then found once the jobs whose ids sort before it have ended.
 async fn read_claims(queue: &Queue) -> Result<Vec<KvPair>> {
     let start = queue.layout().key(Directory::Claims, FIRST_NAME);
-    let end = queue.layout().key(Directory::Claims, AFTER_ALL_NAMES);
+    let end = queue.layout().key(Directory::Claims, AFTER_ALL_SLOTS);
     match queue.kv.engine().list_unless_leased(&start, &end).await {
         Err(error) if matches!(error.kind(), ErrorKind::Unsupported(_) | ErrorKind::TooLarge { .. }) => {
             queue.kv.list_range(Bound::Included(&start), Bound::Excluded(&end)).await

@@ -1,7 +1,7 @@
 //! Deletes the records of ended jobs once their period is over. Reads already ignore them by then, so this only frees the space.
 //!
 //! Each worker has a task that sleeps until the earliest expiry that it knows. It learns of expiries by listing `expiry/`, from
-//! the jobs that it ends, and from the changes that it sees while it watches for jobs.
+//! the jobs that it ends, and from the changes that it sees while it watches for jobs. Each sweep also [reopens](reopen_lines) lines.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -9,11 +9,13 @@ use std::time::{Duration, SystemTime};
 
 use kvdb_core::for_recipes::{is_too_large, sleep};
 use kvdb_core::{CallOptions, ErrorKind, Handle, Kvdb as _, KvdbExt as _, Result};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::Queue;
+use super::groups::reopen_lines;
 use super::layout::{Directory, Layout, kept_for};
 use crate::supervisor::is_interruption;
 
@@ -43,6 +45,8 @@ struct Known {
     /// The earliest expiry that was learnt since the last sweep began.
     next_expiry: watch::Sender<Option<SystemTime>>,
     has_records: AtomicBool,
+    /// A sweep is due at this time even if an earlier one has run.
+    last_request: Mutex<Option<SystemTime>>,
 }
 
 impl Sweeper {
@@ -59,6 +63,12 @@ impl Sweeper {
         self.known.has_records.load(Ordering::Relaxed)
     }
 
+    pub(super) fn sweep_after(&self, queue: &Queue, delay: Duration) {
+        let Some(time) = queue.now().checked_add(delay) else { return };
+        *self.known.last_request.lock() = Some(time);
+        self.known.sweep_at(time);
+    }
+
     /// Notes that a job may have ended just now.
     pub(super) fn note_job(&self, queue: &Queue, id: &str) {
         if let Some(expiry) = kept_for(id).and_then(|period| queue.now().checked_add(period)) {
@@ -70,8 +80,12 @@ impl Sweeper {
 impl Known {
     fn expect(&self, expiry: SystemTime) {
         self.has_records.store(true, Ordering::Relaxed);
+        self.sweep_at(expiry);
+    }
+
+    fn sweep_at(&self, time: SystemTime) {
         self.next_expiry.send_if_modified(|next| {
-            let earliest = Some(next.map_or(expiry, |next| next.min(expiry)));
+            let earliest = Some(next.map_or(time, |next| next.min(time)));
             std::mem::replace(next, earliest) != earliest
         });
     }
@@ -95,8 +109,11 @@ impl Known {
 
 async fn keep_sweeping(kv: Handle, queue: String, known: Arc<Known>) {
     while !kv.engine().is_closed() {
-        known.next_expiry.send_replace(None);
-        match sweep(&kv, Layout { queue: &queue }, &known).await {
+        known.next_expiry.send_replace(known.last_request.lock().filter(|time| *time > kv.now()));
+        let layout = Layout { queue: &queue };
+        let began = Instant::now();
+        let reopened = reopen_lines(&kv, layout).await.map(|()| began.elapsed());
+        match sweep(&kv, layout, &known).await.and_then(|listing| Ok(listing + reopened?)) {
             Ok(listing) => {
                 sleep((listing * PAUSE_PER_LISTING).clamp(SHORTEST_PAUSE, PAUSE_AFTER_ERROR)).await;
                 known.until_due(&kv).await;

@@ -75,9 +75,10 @@ struct Changes {
 
 impl Changes {
     /// Returns whether to watch only parts of the queue's directory. That takes a second watch, but on Consul and ZooKeeper a
-    /// watch reads all its keys, and a queue can have far more records than jobs.
+    /// watch reads all its keys, and a queue can have far more records and blocked jobs than waiting ones.
     fn must_skip_records(queue: &Queue) -> bool {
-        queue.shared.sweeper.has_records() && !queue.kv.capabilities().contains(Capabilities::NATIVE_TXN)
+        (queue.shared.sweeper.has_records() || queue.shared.finder.has_seen_lines())
+            && !queue.kv.capabilities().contains(Capabilities::NATIVE_TXN)
     }
 
     /// Returns whether these watches are the right ones. A watch that merges changes could miss both ends of a later pause.
@@ -162,15 +163,10 @@ impl Waiter {
     }
 }
 
-/// Acquires the watch lock, and holds it while the worker is being polled. Returns the reason why it stopped.
-async fn hold_watch_lock(
-    queue: Queue,
-    first: watch::Sender<bool>,
-    mut heartbeat: watch::Receiver<()>,
-    cancellation: Cancellation,
-) -> Error {
+/// Returns the options of a lock with which one worker acts for the others.
+pub(super) fn worker_lock(queue: &Queue) -> LockOptions {
     // Ignore the `lock_hold` option, because the lock may be held for as long as there are no jobs.
-    let options = with!(
+    with!(
         LockOptions::default(),
         id = queue.worker_id.clone(),
         layout = Some(WATCH_LOCK_LAYOUT),
@@ -178,13 +174,22 @@ async fn hold_watch_lock(
         hold = Some(Duration::ZERO),
         wait = Some(Duration::MAX),
         skips_delay = true,
-        cancellation = cancellation.clone(),
         purpose = LockPurpose::Worker
-    );
+    )
+}
+
+/// Acquires the watch lock, and holds it while the worker is being polled. Returns the reason why it stopped.
+async fn hold_watch_lock(
+    queue: Queue,
+    first: watch::Sender<bool>,
+    mut heartbeat: watch::Receiver<()>,
+    cancellation: Cancellation,
+) -> Error {
+    let options = with!(worker_lock(&queue), cancellation = cancellation.clone());
     let unpolled = async { while let Ok(Ok(())) = tokio::time::timeout(WATCH_LOCK_TTL, heartbeat.changed()).await {} };
     tokio::pin!(unpolled);
     let idle = || Error::new(ErrorKind::LockLost, "the worker does not poll its call");
-    let name = queue.layout().watch_lock();
+    let name = queue.watch_lock();
     let lock = tokio::select! {
         biased;
         lock = queue.kv.lock_opts(&name, options) => match lock {

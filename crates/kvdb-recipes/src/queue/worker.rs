@@ -3,7 +3,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use futures_util::future::try_join;
+use futures_util::future::{OptionFuture, try_join};
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use kvdb_core::for_recipes::{process_id, to_json};
 use kvdb_core::{Bytes, Error, ErrorKind, IntoValue, KvdbExt as _, Result, TxnOp};
@@ -13,9 +13,12 @@ use tracing::Instrument as _;
 
 use super::claim::retry;
 use super::dispatcher::{Dispatcher, SlotEnd};
+use super::layout::group_name;
 use super::outcome::{log_if_failed, report_start};
+use super::throttle::Throttle;
 use super::{Job, Queue, leases};
 use crate::decoding::reads_value;
+use crate::rate_limit::Turn;
 use crate::supervisor::{Ended, Failure, JobTimeout, OnFailure, Ownership, RetryDelay, Supervisor, Tenure, has_tenure};
 
 const MOST_WORKERS: usize = 65_536;
@@ -41,6 +44,12 @@ has_tenure!(RunningJob);
 reads_value!(RunningJob, value, id);
 
 impl RunningJob {
+    /// Returns the job's [group](Queue::group).
+    #[must_use]
+    pub fn group(&self) -> Option<String> {
+        group_name(&self.id)
+    }
+
     /// Removes the job and writes its results in one transaction.
     ///
     /// Call this as your handler's last step. During an outage, or after a transient error such as `StorageFull`, it
@@ -211,6 +220,7 @@ impl Queue {
             return Err(Error::invalid(message).with_key(self.name.as_str()));
         }
         self.job_timeout.check(&self.name)?;
+        self.throttle.iter().try_for_each(Throttle::check)?;
         let sample_claim = self.layout().sample_claim();
         self.kv.engine().check_leased(&sample_claim, &Bytes::new(), self.ttl)?;
         report_start(self);
@@ -250,7 +260,8 @@ impl Queue {
         W: Future<Output = Result<(), E>>,
         E: Into<Failure>,
     {
-        if supervisor.is_stopping() {
+        let is_late = OptionFuture::from(job.turn.map(Turn::arrive)).await == Some(false);
+        if is_late || supervisor.is_stopping() {
             let id = job.id.clone();
             log_if_failed(&job.give_back().await, "give_back", self, &id);
             return SlotEnd::Free;

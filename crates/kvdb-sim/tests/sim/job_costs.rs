@@ -19,11 +19,11 @@ use crate::fleet::SECOND;
 use crate::meter::Meter;
 use crate::services::{MINUTE, on_every_profile, on_profiles};
 
-fn large_backlog() -> usize {
+pub(crate) fn large_backlog() -> usize {
     std::env::var("KVDB_TEST_BACKLOG").ok().and_then(|size| size.parse().ok()).unwrap_or(2000)
 }
 
-async fn fill(kv: &Handle, job: NewJob<'_>, count: usize) -> Result<()> {
+pub(crate) async fn fill(kv: &Handle, job: NewJob<'_>, count: usize) -> Result<()> {
     for _ in 0..count / 25 {
         (0..25).fold(kv.txn(), |all, _| all.then(job.put_op("backlog"))).await?.or_err()?;
     }

@@ -30,7 +30,7 @@ enum Fault {
 
 /// Injects a fault into the request with the number `at`.
 #[derive(Debug)]
-struct Faulty {
+pub(crate) struct Faulty {
     fault: Fault,
     at: AtomicUsize,
     sent: AtomicUsize,
@@ -83,7 +83,7 @@ impl Transport for Faulty {
 }
 
 /// Runs a test with each fault at the first request, at the second, and so on, until the test sends no more.
-fn at_every_step(test: impl AsyncFn(&Arc<Faulty>, Handle, Handle) -> Result<()>) {
+pub(crate) fn at_every_step(test: impl AsyncFn(&Arc<Faulty>, Handle, Handle) -> Result<()>) {
     for profile in [Profile::Etcd, Profile::Consul] {
         for fault in [Fault::LostRequest, Fault::LostReply, Fault::Crash] {
             for step in 0.. {

@@ -29,6 +29,15 @@ pub(crate) fn wall_clock() -> impl Fn() -> SystemTime {
     move || UNIX_EPOCH + Duration::from_secs(START) + began.elapsed()
 }
 
+/// Opens a handle whose wall clock is ahead of the others by `lead`.
+pub(crate) fn skewed_client(sim: &Sim, name: &str, lead: Duration) -> Handle {
+    let backend = sim.backend_with(name, &Options::new().set("recovery_delay", "0s")).unwrap();
+    let kv = Handle::open("skewed", backend, "", &Options::new()).unwrap();
+    let clock = wall_clock();
+    kvdb_core::internal::set_clock(&kv, move || clock() + lead);
+    kv
+}
+
 pub(crate) fn on_every_profile(test: impl AsyncFn(&Sim, [Handle; 2]) -> Result<()>) {
     on_profiles(Profile::ALL, test);
 }

@@ -11,9 +11,9 @@ use crate::engine::core::{Core, check_size};
 use crate::engine::deadline::Deadline;
 use crate::types::Note;
 use crate::{
-    CallOptions, Capabilities, Compare, Comparison, Error, Fence, Key, KeyRange, KvAction, LeaseId, NativeCompare,
-    NativeOp, NativeReply, NativeResult, NativeSubject, NativeTxn, Op, OpResult, Result, Revision, Txn, TxnOp,
-    TxnReply, TxnResult,
+    CallOptions, Capabilities, Compare, Comparison, Error, ErrorKind, Fence, Key, KeyRange, KvAction, LeaseId,
+    NativeCompare, NativeOp, NativeReply, NativeResult, NativeSubject, NativeTxn, Op, OpResult, Result, Revision, Txn,
+    TxnOp, TxnReply, TxnResult,
 };
 
 impl Core {
@@ -30,6 +30,12 @@ impl Core {
         leases: &HashMap<Duration, LeaseId>,
         deadline: &mut Deadline,
     ) -> Result<TxnReply> {
+        if let Some(inbox) = self.backend.extras().inbox.filter(|_| !txn.inbox_rows.is_empty()) {
+            let rows = std::mem::take(&mut txn.inbox_rows);
+            let txn = self.lower_txn(txn, leases)?;
+            let reply = deadline.write(|| self.outages.call(inbox.commit(&txn, &rows))).await?;
+            return self.reply(&txn, reply.ok_or_else(|| Error::new(ErrorKind::Modified, "a row has left the inbox"))?);
+        }
         let fence = txn.fence.take();
         let flags = txn.flags.iter().map(|(key, flags)| Ok((self.domain.key(key)?, *flags))).collect::<Result<_>>()?;
         self.run_txn(self.lower_txn(txn, leases)?, fence.as_ref(), &flags, deadline).await

@@ -227,25 +227,25 @@ fn directory_of(key: &[u8]) -> &[u8] {
 impl Engine {
     /// Deletes strays on a recipe's lease, in the directory of `key`, until the returned closure is dropped.
     ///
-    /// The lease has one key at a time. The recipe must call the closure with a key's name, relative to the directory,
-    /// before writing the key, and with `None` after deleting it.
+    /// The recipe must call the closure with the names of all its keys on the lease, relative to the directory, before writing
+    /// them, and without a name after deleting them.
     #[doc(hidden)]
-    pub fn sweep(&self, lease: &Lease, key: &str) -> Result<impl FnMut(Option<&str>) + Send + Sync + use<>> {
+    pub fn sweep(&self, lease: &Lease, key: &str) -> Result<impl FnMut(&[&str]) + Send + Sync + use<>> {
         let scope = Key::copy_from(directory_of(self.core.domain.key(key)?.as_bytes()));
         let keys = LeaseKeys::new(lease.id.clone(), scope, false);
         let sweep = Arc::clone(&keys).sweep(Arc::downgrade(&self.core), lease.ttl);
         let task = AbortOnDropHandle::new(self.core.runtime.spawn(sweep));
-        let mut in_use: Option<Key> = None;
-        Ok(move |name: Option<&str>| {
+        let mut in_use: Vec<Key> = Vec::new();
+        Ok(move |names: &[&str]| {
             // Moves the task into the function, so that both end together.
             let _task = &task;
-            let key = name.map(|name| Key::new([keys.scope.as_bytes(), name.as_bytes()].concat()));
-            if let Some(key) = &key {
+            let last = in_use.len();
+            for name in names {
+                let key = Key::new([keys.scope.as_bytes(), name.as_bytes()].concat());
                 keys.attach(key.clone());
+                in_use.push(key);
             }
-            if let Some(last) = std::mem::replace(&mut in_use, key) {
-                keys.detach(&last);
-            }
+            in_use.drain(..last).for_each(|key| keys.detach(&key));
         })
     }
 }

@@ -45,6 +45,24 @@ async fn a_skipped_tick_is_logged_and_can_be_run() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn each_period_that_was_missed_or_has_failed_is_logged_once() {
+    warnings::collect();
+    let sim = Sim::new();
+    let kv = sim.client("a").unwrap();
+    let hourly = Once::new(&kv, "report").every(HOUR);
+    run(&hourly, sleep(HOUR + HOUR / 2)).await;
+    assert_eq!(warnings::take(&["period_skipped"]), 0);
+    sleep(4 * HOUR).await;
+    run(&hourly, sleep(HOUR)).await;
+    assert_eq!(warnings::take(&["period_skipped"]), 3);
+    hourly.run_until(sleep(3 * HOUR), async |_| Err("the database is down")).await.unwrap();
+    assert_eq!(warnings::take(&["period_skipped"]), 2);
+    hourly.reset(Some(0)).await.unwrap();
+    run(&hourly, sleep(HOUR)).await;
+    assert_eq!(warnings::take(&["period_skipped"]), 0);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_reset_only_logs_that_it_may_not_touch_the_hidden_key() {
     warnings::collect();
     let plan = Plan::over(backend());

@@ -1,5 +1,6 @@
 //! Lays out the jobs of `kvdb queue ls`.
 
+use kvdb::recipes::JobInfo;
 use unicode_width::{UnicodeWidthChar as _, UnicodeWidthStr as _};
 
 use crate::layout::{table, terminal_width};
@@ -16,9 +17,10 @@ const BORDERS: usize = 3 * HEAD.len() + 1;
 const LEAST_ROOM: usize = 40;
 
 /// Formats one job as one line per field, followed by an empty line.
-pub(super) fn details(row: Row, key: Option<&str>) -> String {
-    let key = key.map(|key| ("KEY", inline(key.as_bytes()).into_owned()));
-    HEAD.into_iter().zip(row).chain(key).map(|(title, text)| format!("{title:<9} {text}\n")).collect()
+pub(super) fn details(row: Row, job: &JobInfo) -> String {
+    let options = [("KEY", &job.key), ("GROUP", &job.group)].into_iter();
+    let options = options.filter_map(|(title, text)| Some((title, inline(text.as_ref()?.as_bytes()).into_owned())));
+    HEAD.into_iter().zip(row).chain(options).map(|(title, text)| format!("{title:<9} {text}\n")).collect()
 }
 
 /// Returns a table of jobs. On a terminal, their reasons and values are shortened to its width.

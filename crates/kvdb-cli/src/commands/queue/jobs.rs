@@ -16,9 +16,10 @@ use crate::key;
 use crate::output::{self, Output, note};
 
 /// Ordered as jobs usually progress, so that a job that advances during a listing is found in its later state.
-const STATES: [JobState; 7] = [
+const STATES: [JobState; 8] = [
     JobState::Scheduled,
     JobState::Waiting,
+    JobState::Blocked,
     JobState::Running,
     JobState::Retrying,
     JobState::Dead,
@@ -37,7 +38,7 @@ pub(super) struct List {
     #[arg(value_name = "ID", conflicts_with_all = ["state", "limit"])]
     ids: Vec<String>,
     /// Only the jobs in this state; can be repeated
-    #[arg(long, value_parser = states(&["waiting", "running", "retrying", "scheduled", "dead", "finished", "cancelled"]))]
+    #[arg(long, value_parser = states(&["waiting", "blocked", "running", "retrying", "scheduled", "dead", "finished", "cancelled"]))]
     state: Vec<JobState>,
     /// The most jobs to print
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
@@ -69,7 +70,7 @@ impl List {
                 let job = queue.job(id).await?.ok_or_else(|| no_job(id))?;
                 out.print(
                     || as_json(&job),
-                    || job_table::details(as_row(&job, |value| output::inline(value).into_owned()), job.key.as_deref()),
+                    || job_table::details(as_row(&job, |value| output::inline(value).into_owned()), &job),
                 )
             };
             return for_each_job(&self.ids, show).await;
@@ -92,6 +93,10 @@ impl List {
         jobs.truncate(limit);
         let rows = jobs.iter().map(|job| as_row(job, output::brief));
         out.list(jobs.iter().map(as_json), || job_table::fitted(rows))?;
+        let in_inbox = kvdb::recipes::internal::inbox_count(&queue).await?;
+        if in_inbox > 0 {
+            note(&format!("jobs in the inbox ({in_inbox}) are listed once a worker has moved them into the queue"));
+        }
         if has_more {
             note(&format!("there are more jobs than these {limit}; raise --limit, or choose a --state"));
         }
@@ -110,6 +115,7 @@ pub(super) fn as_json(job: &JobInfo) -> serde_json::Value {
         "value": output::value_json(&job.value),
         "priority": job.priority.to_string(),
         "key": job.key,
+        "group": job.group,
         "worker": job.worker,
         "ended_at": job.ended_at.and_then(rfc3339),
         "result": job.result.as_deref().map(output::value_json),
@@ -203,6 +209,7 @@ pub(super) async fn retry(queue: &Queue, id: &str) -> Result<&'static str> {
         let message = match queue.job(id).await?.map(|job| job.state) {
             None => return Err(no_job(id)),
             Some(JobState::Waiting) => "the job is already due, and is waiting for a worker",
+            Some(JobState::Blocked) => "the job is already due, and is waiting for its turn in its group",
             Some(JobState::Running) => "the job is running now",
             Some(JobState::Finished | JobState::Cancelled) => "the job has ended, and only its record is left",
             // The job has just failed, so try again.

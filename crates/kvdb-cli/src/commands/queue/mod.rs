@@ -31,9 +31,11 @@ Examples:
   kvdb queue put mail 'welcome user 7'
   kvdb queue put mail 'remind user 7' --delay 72h
   kvdb queue put exports 7 --key export/7 --priority high --keep-finished 1h
+  kvdb queue put exports 7 --group acme
   kvdb queue wait exports ID
   kvdb queue work mail -- ./send.sh      the job is on its stdin
   kvdb queue work mail --until-empty --timeout 30s -- ./send.sh    for cron
+  kvdb queue work exports --per-group 3 --rate 100/1m -- ./export.sh
   kvdb queue stats
   kvdb queue ls mail --state retrying    why they fail, and when they run again
   kvdb queue ls mail ID                  one job's whole reason and value
@@ -44,16 +46,17 @@ Examples:
   kvdb queue dead mail
   kvdb queue retry mail --all
   kvdb queue drop mail ID
+  kvdb queue install-inbox --role app    on PostgreSQL, to add jobs in SQL
 
 `work` runs the command for one job at a time, until Ctrl-C. Exit code 0 finishes the job. After another code the job is retried \
 when the TTL is over, and after --tries it is dead-lettered. Delivery is at-least-once, so make the command idempotent, or write its result with `kvdb put --fenced`. The \
-command also gets KVDB_JOB_ID and KVDB_JOB_ATTEMPT.
+command also gets KVDB_JOB_ID, KVDB_JOB_ATTEMPT and KVDB_JOB_GROUP.
 
 TERM, INT and HUP stop the worker. They reach the command, and unless it exits with 0 the job is given back without using up an attempt. \
 If the store cannot be reached, the command is ended as described in `kvdb lock --help`, before another worker can get the job.
 
 RUNNING includes a job whose worker has died less than a TTL ago. RETRYING jobs wait for their next attempt after a failure. \
-SCHEDULED jobs are not due yet. OLDEST is how long the first waiting job has been due.")]
+SCHEDULED jobs are not due yet. BLOCKED jobs wait for their group. OLDEST is how long the first waiting job has been due.")]
 pub(crate) struct Queue {
     #[command(subcommand)]
     action: Action,
@@ -88,14 +91,14 @@ enum Action {
         #[arg(long, group = "jobs", value_parser = states(&["retrying", "scheduled", "dead"]))]
         state: Vec<JobState>,
     },
-    /// Remove jobs that are waiting, retrying or scheduled; --state asks first
+    /// Remove jobs that are waiting, blocked, retrying or scheduled; --state asks first
     Cancel {
         #[arg(value_parser = key::parse_non_empty)]
         name: String,
         #[arg(required_unless_present = "state", conflicts_with = "state", value_name = "ID")]
         ids: Vec<String>,
         /// All jobs in this state; can be repeated
-        #[arg(long, value_parser = states(&["waiting", "running", "retrying", "scheduled"]))]
+        #[arg(long, value_parser = states(&["waiting", "blocked", "running", "retrying", "scheduled"]))]
         state: Vec<JobState>,
         /// Also stop a job that is running; `--state running` implies this
         #[arg(long)]
@@ -121,6 +124,12 @@ enum Action {
         /// Do not ask
         #[arg(long)]
         yes: bool,
+    },
+    /// On PostgreSQL, install the SQL function that adds a job in an app's own transaction; run this as the store's owner
+    InstallInbox {
+        /// A database role that may add jobs; can be repeated. Roles that may use the store always can
+        #[arg(long, value_name = "NAME")]
+        role: Vec<String>,
     },
 }
 
@@ -217,6 +226,12 @@ impl Queue {
             Action::Pause { name } => set_paused(kv, &name, true, out).await,
             Action::Resume { name } => set_paused(kv, &name, false, out).await,
             Action::Ls(list) => list.run(kv, out).await,
+            Action::InstallInbox { role } => {
+                let schema =
+                    recipes::Queue::install_inbox(kv, &Vec::from_iter(role.iter().map(String::as_str))).await?;
+                let call = format!("SELECT {schema}.put('{}', 'QUEUE', 'VALUE')", kv.info().domain.replace('\'', "''"));
+                out.print(|| json!({ "schema": schema }), || format!("the inbox is installed; add a job with: {call}"))
+            }
         }
     }
 }
@@ -268,8 +283,19 @@ async fn stats(kv: &Handle, name: Option<String>, place: &str, out: Output) -> R
     }
     let mut rows = Vec::new();
     for name in &names {
-        let QueueStats { waiting, claimed, retrying, scheduled, dead, oldest_due, is_paused, .. } =
-            recipes::Queue::new(kv, name).stats().await?;
+        let QueueStats {
+            waiting,
+            blocked,
+            in_inbox,
+            rejected,
+            claimed,
+            retrying,
+            scheduled,
+            dead,
+            oldest_due,
+            is_paused,
+            ..
+        } = recipes::Queue::new(kv, name).stats().await?;
         let name = key::shown(name);
         let running = claimed - retrying;
         let age = oldest_due.map(|due| due.elapsed().unwrap_or_default());
@@ -285,16 +311,33 @@ async fn stats(kv: &Handle, name: Option<String>, place: &str, out: Output) -> R
                 "oldest_age_ms": age.map(output::milliseconds),
                 "running": running,
                 "paused": is_paused,
+                "blocked": blocked,
+                "in_inbox": in_inbox,
+                "rejected": rejected,
             });
             out.line(&json.to_string())?;
+        } else if rejected > 0 {
+            note(&format!(
+                "rows of `{name}` in the inbox cannot become jobs ({rejected}); the inbox's table `jobs` has each `reason`"
+            ));
         }
         let paused = if is_paused { "yes" } else { "no" };
         let age = age.map_or_else(|| "-".to_owned(), jobs::rounded);
         rows.push(
-            [&name as &dyn ToString, &waiting, &running, &dead, &retrying, &scheduled, &age, &paused]
-                .map(ToString::to_string),
+            [
+                &name as &dyn ToString,
+                &(waiting - blocked),
+                &running,
+                &dead,
+                &retrying,
+                &scheduled,
+                &age,
+                &paused,
+                &blocked,
+            ]
+            .map(ToString::to_string),
         );
     }
-    let head = ["NAME", "WAITING", "RUNNING", "DEAD", "RETRYING", "SCHEDULED", "OLDEST", "PAUSED"];
+    let head = ["NAME", "WAITING", "RUNNING", "DEAD", "RETRYING", "SCHEDULED", "OLDEST", "PAUSED", "BLOCKED"];
     if out.is_json() { Ok(()) } else { out.line(&table(head, rows.into_iter())) }
 }

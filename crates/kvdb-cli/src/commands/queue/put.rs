@@ -27,6 +27,9 @@ pub(super) struct Put {
     /// If a job with this key exists or its record is kept, add nothing and print that job's id
     #[arg(long = "key", value_name = "KEY")]
     job_key: Option<String>,
+    /// The job's group, such as its tenant, for `queue work --per-group`
+    #[arg(long, value_name = "NAME")]
+    group: Option<String>,
     /// Workers take the due jobs of a higher priority first
     #[arg(long, default_value = "normal")]
     priority: Level,
@@ -56,6 +59,7 @@ impl Put {
         let queue = Queue::new(kv, &self.name);
         let job = queue.priority(priority).after(self.delay.unwrap_or_default());
         let job = job.keep_finished(self.keep_finished.unwrap_or_default());
+        let job = self.group.as_deref().map_or(job, |group| job.group(group));
         let id = match self.job_key {
             Some(key) => job.with_key(key).put(value).await?,
             None => job.put(value).await?,

@@ -4,6 +4,7 @@ use std::ffi::OsString;
 use std::fs::File;
 use std::future::poll_fn;
 use std::io::{self, Seek as _, Write as _};
+use std::num::NonZeroU32;
 use std::pin::pin;
 use std::process::ExitStatus;
 use std::task::Poll;
@@ -12,7 +13,7 @@ use std::time::Duration;
 use clap::Args;
 use futures_util::FutureExt as _;
 use kvdb::prelude::*;
-use kvdb::recipes::{self, Job};
+use kvdb::recipes::{self, Job, RateLimit};
 use serde_json::json;
 
 use crate::child::{self, Variables};
@@ -40,6 +41,15 @@ pub(super) struct Work {
     /// The time between TERM and KILL if the store cannot be reached [default: a quarter of the TTL]
     #[arg(long, value_name = "DURATION", value_parser = arguments::duration)]
     grace: Option<Duration>,
+    /// Start a job only while fewer than N jobs of its group are running, across all workers
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    per_group: Option<u32>,
+    /// Start at most N jobs per period across all workers, such as 100/1m
+    #[arg(long, value_name = "N/PERIOD", value_parser = Rate::parse)]
+    rate: Option<Rate>,
+    /// The name of that rate limit, to share it with other queues or programs [default: the queue's name]
+    #[arg(long, value_name = "NAME", requires = "rate", value_parser = key::parse_non_empty)]
+    rate_name: Option<String>,
     /// End when no job waits, runs at another worker or will be tried again, whatever is scheduled for later, or when the queue is paused; with --timeout, also fail in an outage
     #[arg(long)]
     pub(super) until_empty: bool,
@@ -51,6 +61,24 @@ pub(super) struct Work {
     /// The command and its arguments
     #[arg(last = true, required = true, value_name = "COMMAND")]
     command: Vec<OsString>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Rate {
+    jobs: NonZeroU32,
+    period: Duration,
+}
+
+impl Rate {
+    fn parse(text: &str) -> Result<Self, &'static str> {
+        let parse = || {
+            let (jobs, period) = text.split_once('/')?;
+            // The period may be a bare unit, as in `100/s`.
+            let period = arguments::duration(period).or_else(|_| arguments::duration(&format!("1{period}"))).ok()?;
+            (!period.is_zero()).then_some(Self { jobs: jobs.trim().parse().ok()?, period })
+        };
+        parse().ok_or("expected a number of jobs and a period that are above zero, such as 100/1m or 5/s")
+    }
 }
 
 /// The queue's TTL if `--ttl` is not given. It is adjusted to the nearest TTL that the store supports.
@@ -75,6 +103,17 @@ impl Work {
         let mut signals = Signals::for_job()?;
         if let Some(tries) = self.tries {
             queue = queue.tries(tries);
+        }
+        if let Some(jobs) = self.per_group {
+            queue = queue.concurrency_per_group(jobs);
+        }
+        if let Some(Rate { jobs, period }) = self.rate {
+            queue = queue.rate_limit(&RateLimit::new(
+                kv,
+                self.rate_name.as_ref().unwrap_or(&self.name),
+                jobs.get(),
+                period,
+            ));
         }
         for _ in 0..self.count.unwrap_or(u64::MAX) {
             let Some(job) = self.next(&queue, is_patient, &mut signals).await? else { break };
@@ -149,6 +188,7 @@ impl Work {
         let mut variables = child::under_lock(store, &job.fence());
         variables
             .extend([("KVDB_JOB_ID", key::shown(&job.id).into_owned()), ("KVDB_JOB_ATTEMPT", job.attempt.to_string())]);
+        variables.extend([("KVDB_JOB_GROUP", key::shown(&job.group().unwrap_or_default()).into_owned())]);
         let mut command = job::Job::new(&self.command, &variables, self.job, grace);
         let ran = async {
             let action =

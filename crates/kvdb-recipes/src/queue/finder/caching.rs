@@ -10,6 +10,7 @@
 use std::collections::{BTreeSet, HashSet, VecDeque};
 use std::time::Duration;
 
+use kvdb_core::for_recipes::stable_hash;
 use kvdb_core::{Kvdb as _, KvdbExt as _, Result, txn};
 
 use super::parked::ParkedJobs;
@@ -19,7 +20,7 @@ use crate::queue::layout::{Candidate, Directory, Layout, Priority};
 use crate::queue::waiter::WATCH_LOCK_LAYOUT;
 
 /// How many ids of the backlog may be read for each job, on average: about 5 kB.
-const IDS_PER_JOB: usize = 64;
+pub(super) const IDS_PER_JOB: usize = 64;
 
 /// Discovering that a cached job has finished costs as much as reading about this many ids.
 const IDS_PER_MISS: usize = 16;
@@ -48,12 +49,13 @@ impl CachingSearch {
         let earned = IDS_PER_JOB.saturating_mul(requests.max(1)).saturating_add(request.misses.min(1) * IDS_PER_MISS);
         self.read_budget = self.read_budget.saturating_add(earned);
         let mut refills = self.read_budget >= self.ids.len() + self.parked.keys.len();
-        let all_jobs = layout.unfinished_jobs();
+        let all_jobs = layout.unblocked_jobs();
         let all_claims = layout.all_of(Directory::Claims);
         loop {
             let jobs = async { if refills { all_jobs.keys(&queue.kv).await.map(Some) } else { Ok(None) } };
             let (left_to_others, claims, jobs) =
                 tokio::try_join!(left_to_others(search), all_claims.keys(&queue.kv), jobs)?;
+            let has_lines = jobs.iter().flatten().any(|key| layout.line_of_marker(key).is_some());
             if let Some(keys) = jobs {
                 self.refill(layout, keys);
             }
@@ -65,11 +67,26 @@ impl CachingSearch {
             let next_due = self.parked.add_due_jobs(queue, &mut waiting, picked);
             let candidates: VecDeque<_> = waiting.into_iter().take(left_to_others + wanted).collect();
             if refills || candidates.len() > left_to_others {
-                let hints =
-                    WaitHints { has_claims: !claims.is_empty(), has_other_waiters: true, next_due, pause: None };
+                let hints = WaitHints {
+                    has_claims: !claims.is_empty(),
+                    has_other_waiters: true,
+                    next_due,
+                    ..WaitHints::default()
+                };
                 let future = |priority: Priority| priority.name_after(queue.now(), Duration::ZERO)..priority.end();
                 let has_future_id = Priority::ALL.into_iter().any(|it| self.ids.range(future(it)).next().is_some());
-                return Ok(FoundJobs { candidates, hints, has_future_id, left_to_others, ..FoundJobs::default() });
+                let has_more = candidates.len() == left_to_others + wanted;
+                let claims_hash = claims.iter().fold(0, |hash, id| hash ^ stable_hash(id.as_bytes()));
+                return Ok(FoundJobs {
+                    candidates,
+                    hints,
+                    has_future_id,
+                    has_more,
+                    has_lines,
+                    claims_hash,
+                    left_to_others,
+                    ..FoundJobs::default()
+                });
             }
             refills = true;
         }
@@ -115,5 +132,5 @@ async fn left_to_others(search: &Search<'_>) -> Result<usize> {
     if search.request.has_watch_lock {
         return Ok(0);
     }
-    search.queue.kv.engine().lock_queue(&search.queue.layout().watch_lock(), WATCH_LOCK_LAYOUT).await
+    search.queue.kv.engine().lock_queue(&search.queue.watch_lock(), WATCH_LOCK_LAYOUT).await
 }

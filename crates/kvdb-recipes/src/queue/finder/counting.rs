@@ -54,6 +54,7 @@ pub(super) struct CountingSearch {
     parked: ParkedJobs,
     has_future_id: bool,
     has_other_priorities: bool,
+    has_lines: bool,
 }
 
 /// The jobs and the claims of a queue at one revision: counted up to an id, and listed after it.
@@ -170,9 +171,18 @@ impl CountingSearch {
                 let skipped = picked.iter().filter(|id| Priority::of(id) == self.priority).count();
                 let has_more = end.is_some() || waiting.len() + skipped >= parked_limit;
                 let candidates = waiting.into_iter().take(known).collect();
-                let hints = WaitHints { has_claims, has_other_waiters, next_due, pause: None };
-                let Self { has_future_id, has_other_priorities: has_priorities, .. } = *self;
-                return Ok(FoundJobs { candidates, hints, has_future_id, has_more, left_to_others, has_priorities });
+                let hints = WaitHints { has_claims, has_other_waiters, next_due, ..WaitHints::default() };
+                let Self { has_future_id, has_other_priorities: has_priorities, has_lines, .. } = *self;
+                return Ok(FoundJobs {
+                    candidates,
+                    hints,
+                    has_future_id,
+                    has_more,
+                    has_lines,
+                    claims_hash: 0,
+                    left_to_others,
+                    has_priorities,
+                });
             }
             page = self.read(queue, end.map(String::as_str), limit, &[]).await?;
         }
@@ -199,7 +209,7 @@ impl CountingSearch {
         let end = &self.priority.end();
         let directory = |directory, last| ScannedDirectory { prefix: layout.prefix(directory), first, last };
         let directories = [directory(Directory::Jobs, horizon.unwrap_or(end)), directory(Directory::Claims, end)];
-        let scan = queue.kv.engine().scan_directories(&directories, after, limit, &layout.watch_lock(), spans).await?;
+        let scan = queue.kv.engine().scan_directories(&directories, after, limit, &queue.watch_lock(), spans).await?;
         let DirectoryScan { pages: [jobs, claims], lock_waiters, span_keys } = scan;
         Ok(Page { jobs, claims, idle_workers: lock_waiters, span_keys, horizon: horizon.map(str::to_owned) })
     }
@@ -207,27 +217,29 @@ impl CountingSearch {
     /// Reads the parked jobs, and the page that follows the last valid mark. A mark is valid if no waiting job precedes it.
     async fn first_page(&mut self, search: &Search<'_>, limit: usize, others: &[FirstKeys<'_>]) -> Result<Page> {
         let queue = search.queue;
-        let page =
-            loop {
-                let spans = self.parked.spans(queue, self.priority, limit);
-                let future_id = search.looks_ahead.then(|| {
-                    let present = self.priority.name_after(queue.now(), Duration::ZERO);
-                    FirstKeys { span: queue.layout().span(Directory::Jobs, &present, &self.priority.end()), limit: 1 }
-                });
-                let requests = spans.all.iter().chain(others).chain(&future_id).map(|FirstKeys { span, limit }| {
+        let page = loop {
+            let spans = self.parked.spans(queue, self.priority, limit);
+            let future_id = search.looks_ahead.then(|| {
+                let present = self.priority.name_after(queue.now(), Duration::ZERO);
+                FirstKeys { span: queue.layout().span(Directory::Jobs, &present, &self.priority.end()), limit: 1 }
+            });
+            let markers = FirstKeys { span: queue.layout().all_of(Directory::Markers), limit: 1 };
+            let requests =
+                spans.all.iter().chain(others).chain([&markers]).chain(&future_id).map(|FirstKeys { span, limit }| {
                     KeySpan { start: span.start.clone(), end: span.end.clone(), limit: *limit }
                 });
-                let requests: Vec<_> = requests.collect();
-                let mut page = self.read(queue, self.marks.last().map(String::as_str), limit, &requests).await?;
-                let mut has_keys = page.span_keys.iter().skip(spans.all.len()).map(|keys| !keys.is_empty());
-                self.has_other_priorities = has_keys.clone().take(others.len()).any(|has_keys| has_keys);
-                self.has_future_id = has_keys.nth(others.len()).unwrap_or(false);
-                self.parked.refill(queue, &spans, std::mem::take(&mut page.span_keys)).await?;
-                // If the spans ended at a job that has since been removed, read again to find the next scheduled job.
-                if spans.reach_the_end || self.parked.next_scheduled(queue, self.priority).is_some() {
-                    break page;
-                }
-            };
+            let requests: Vec<_> = requests.collect();
+            let mut page = self.read(queue, self.marks.last().map(String::as_str), limit, &requests).await?;
+            let mut has_keys = page.span_keys.iter().skip(spans.all.len()).map(|keys| !keys.is_empty());
+            self.has_other_priorities = has_keys.clone().take(others.len()).any(|has_keys| has_keys);
+            self.has_lines = has_keys.nth(others.len()).unwrap_or(false);
+            self.has_future_id = has_keys.next().unwrap_or(false);
+            self.parked.refill(queue, &spans, std::mem::take(&mut page.span_keys)).await?;
+            // If the spans ended at a job that has since been removed, read again to find the next scheduled job.
+            if spans.reach_the_end || self.parked.next_scheduled(queue, self.priority).is_some() {
+                break page;
+            }
+        };
         if page.has_waiting_job_before() {
             let good_marks = self.count_good_marks(queue).await?;
             let after = good_marks.checked_sub(1).and_then(|last| self.marks.get(last));

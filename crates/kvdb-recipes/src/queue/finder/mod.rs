@@ -2,11 +2,12 @@
 //!
 //! There are two algorithms: [`counting`] for stores with NATIVE_TXN, and [`caching`] for the others. With either, a
 //! queue's clones share one search and pick different jobs from its result. That result can be stale, so a claim checks
-//! everything again. A worker that picks at random gets only jobs of the highest priority that is waiting.
+//! everything again. [`lines`] then applies the limits of groups. A worker that picks at random gets only jobs of the highest priority that is waiting.
 
 mod caching;
 mod counting;
 mod hurried;
+mod lines;
 mod parked;
 mod priorities;
 
@@ -21,6 +22,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::Instrument as _;
 
 use self::caching::{CachingSearch, MOST_CHECKED};
+use self::lines::LineSearch;
 pub(super) use self::parked::NextDue;
 use self::priorities::PrioritySearch;
 use super::layout::Candidate;
@@ -61,6 +63,10 @@ pub(super) struct FoundJobs {
     has_future_id: bool,
     /// Whether more jobs of the candidates' priority may be waiting.
     has_more: bool,
+    /// Whether a group may have blocked jobs.
+    has_lines: bool,
+    /// Changes whenever the claimed jobs do. It is always 0 with NATIVE_TXN.
+    claims_hash: u64,
     /// How many of the first jobs belong to the idle workers.
     left_to_others: usize,
     /// Whether the queue has jobs of another priority than the normal one, and a new search would find any new ones.
@@ -76,6 +82,14 @@ pub(super) struct WaitHints {
     pub(super) next_due: Option<NextDue>,
     /// The revision of the pause that keeps the worker from claiming.
     pub(super) pause: Option<Revision>,
+    /// Whether the search has moved jobs out of the way, so that the next one can find others.
+    pub(super) must_search_again: bool,
+}
+
+impl WaitHints {
+    fn expect(&mut self, due: impl Into<Option<NextDue>>) {
+        self.next_due = self.next_due.into_iter().chain(due.into()).reduce(NextDue::earlier);
+    }
 }
 
 /// The input of either algorithm.
@@ -102,6 +116,7 @@ pub(super) struct JobFinder {
     foreign_claim: Mutex<Option<String>>,
     /// Set when the pause refuses a claim. Until then, searches don't read the pause.
     is_paused: AtomicBool,
+    has_seen_lines: AtomicBool,
 }
 
 impl JobFinder {
@@ -113,6 +128,7 @@ impl JobFinder {
         };
         let last_search = LastSearch {
             algorithm,
+            lines: LineSearch::default(),
             found: FoundJobs::default(),
             next_request: 0,
             picked: Vec::new(),
@@ -124,11 +140,21 @@ impl JobFinder {
             gone: (!has_native_txn).then(Mutex::default),
             foreign_claim: Mutex::default(),
             is_paused: AtomicBool::new(false),
+            has_seen_lines: AtomicBool::new(false),
         }
     }
 
     pub(super) fn note_pause(&self) {
         self.is_paused.store(true, Ordering::Relaxed);
+    }
+
+    fn note_lines(&self) {
+        self.has_seen_lines.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns whether the queue has had blocked jobs since this worker started.
+    pub(super) fn has_seen_lines(&self) -> bool {
+        self.has_seen_lines.load(Ordering::Relaxed)
     }
 
     /// Records `count` requests, and returns the sequence number of the first.
@@ -189,6 +215,7 @@ enum Algorithm {
 
 struct LastSearch {
     algorithm: Algorithm,
+    lines: LineSearch,
     /// The jobs from the last search that no clone has picked yet.
     found: FoundJobs,
     /// The sequence number of the first request made after the last search began.
@@ -271,11 +298,16 @@ impl LastSearch {
             Amount::One => requests.saturating_add(2 * request.spread).min(MOST_KEPT),
         };
         let looks_ahead = self.looked_ahead.is_none_or(|at| at.elapsed() >= queue.ttl);
-        let search = Search { queue, request, wanted, picked, looks_ahead };
-        self.found = match &mut self.algorithm {
+        let search = Search { queue, request, wanted: self.lines.widened(wanted), picked, looks_ahead };
+        let mut found = match &mut self.algorithm {
             Algorithm::Counting(counting) => counting.search(&search).await?,
             Algorithm::Caching(caching) => caching.search(&search, requests).await?,
         };
+        if looks_ahead && !hurried::put_stranded_first(&search, &mut found).await? {
+            self.looked_ahead = Some(Instant::now());
+        }
+        self.lines.apply(&search, wanted, &mut found).await?;
+        self.found = found;
         let FoundJobs { candidates, left_to_others, .. } = &mut self.found;
         candidates.drain(..candidates.len().min(*left_to_others));
         if matches!(request.amount, Amount::One) || request.spread > 1 {
@@ -283,9 +315,6 @@ impl LastSearch {
             candidates.retain(|job| Some(job.priority()) == highest);
         }
         self.next_request = next_request;
-        if looks_ahead && !hurried::put_stranded_first(&search, &mut self.found).await? {
-            self.looked_ahead = Some(Instant::now());
-        }
         Ok(())
     }
 }

@@ -28,6 +28,10 @@ pub(in crate::queue) struct NextDue {
 }
 
 impl NextDue {
+    pub(super) fn after(queue: &Queue, delay: Duration) -> Self {
+        Self { by_wall_clock: queue.now() + delay, latest: Some(Instant::now() + delay) }
+    }
+
     pub(super) fn earlier(self, other: Self) -> Self {
         let latest = self.latest.into_iter().chain(other.latest).min();
         Self { by_wall_clock: self.by_wall_clock.min(other.by_wall_clock), latest }

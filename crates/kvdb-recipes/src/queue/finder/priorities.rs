@@ -7,7 +7,7 @@ use kvdb_core::Result;
 
 use super::counting::CountingSearch;
 use super::parked::FirstKeys;
-use super::{FoundJobs, NextDue, Search};
+use super::{FoundJobs, Search};
 use crate::queue::layout::{Directory, Priority};
 
 pub(super) struct PrioritySearch {
@@ -48,8 +48,8 @@ impl PrioritySearch {
             }
             found.has_future_id |= lower.has_future_id;
             found.hints.has_claims |= lower.hints.has_claims;
-            found.hints.next_due =
-                found.hints.next_due.into_iter().chain(lower.hints.next_due).reduce(NextDue::earlier);
+            found.has_lines |= lower.has_lines;
+            found.hints.expect(lower.hints.next_due);
         }
         Ok(found)
     }

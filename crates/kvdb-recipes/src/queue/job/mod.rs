@@ -15,10 +15,13 @@ use tokio::time::Instant;
 
 use self::cancellation::Checks;
 use super::Queue;
-use super::layout::{Candidate, Directory, FailedAttempt, HurriedJob, Layout, Parking, Pause, Record, has_finished};
+use super::layout::{
+    Candidate, Directory, FailedAttempt, HurriedJob, Layout, Parking, Pause, Record, Slot, group_name, has_finished,
+};
 use super::leases::{self, ClaimLease};
 use super::outcome::{DROPPED, Outcome, OutcomeReporter, log_if_failed, report_buried};
 use crate::decoding::reads_value;
+use crate::rate_limit::Turn;
 use crate::supervisor::Owned;
 
 reads_value!(Job, value, id);
@@ -73,6 +76,8 @@ pub struct Job {
     pub attempt: u32,
     claimed: ClaimedJob,
     pub(super) queue: Queue,
+    /// When the queue's rate limit lets the job start.
+    pub(super) turn: Option<Turn>,
     lease: ClaimLease,
     fence: Fence,
     claim: HeldKey,
@@ -95,6 +100,7 @@ struct ClaimedJob {
     id: String,
     value: Bytes,
     attempt: u32,
+    slot: Option<Slot>,
 }
 
 impl Job {
@@ -111,7 +117,7 @@ impl Job {
         let now = Instant::now();
         let id = candidate.id.to_string();
         let attempt = candidate.attempts() + 1;
-        let claimed = ClaimedJob { id: id.clone(), value: value.clone(), attempt };
+        let claimed = ClaimedJob { id: id.clone(), value: value.clone(), attempt, slot: candidate.slot.clone() };
         let burial = || Burial { queue: queue.clone(), job: claimed.clone(), fence: fence.clone() };
         let last_try = LastTry(Mutex::new(queue.retry_policy().is_last(attempt).then(burial)));
         Self {
@@ -121,6 +127,7 @@ impl Job {
             value,
             attempt,
             queue: queue.clone(),
+            turn: None,
             lease,
             fence,
             claim,
@@ -138,8 +145,15 @@ impl Job {
         self.has_ended.load(Ordering::Acquire)
     }
 
-    /// Keeps the lease for the next job, unless the claim is still on it.
+    pub(super) const fn slot(&self) -> Option<&Slot> {
+        self.claimed.slot.as_ref()
+    }
+
+    /// Keeps the lease for the next job, unless the claim or its slot is still on it.
     fn keep_lease(self) {
+        if self.is_cancelled() && self.slot().is_some() {
+            return self.abandon();
+        }
         // The lease of a lapsed claim may be about to be revoked.
         if self.has_ended() && !self.claim.has_lapsed() {
             leases::keep(&self.queue, self.lease);
@@ -179,6 +193,7 @@ impl Job {
     }
 
     async fn commit_end(&self, txn: Txn, outcome: Outcome<'_>) -> Result<()> {
+        let txn = self.queue.layout().freeing(self.slot(), txn);
         let mut written = self.queue.commit(txn.clone()).await;
         self.note_doubt(&written);
         if written.as_ref().is_err_and(|error| error.retry() == Retry::Ambiguous && *error != ErrorKind::Timeout) {
@@ -221,7 +236,9 @@ impl Job {
 
     /// Returns the transaction that finishes the job as a part of a batch.
     pub(super) fn finish_step(&self) -> Txn {
-        self.queue.layout().finish_in_batch(&self.claimed.id, self.fence(), &self.record(None), self.is_in_doubt())
+        let layout = self.queue.layout();
+        let finish = layout.finish_in_batch(&self.claimed.id, self.fence(), &self.record(None), self.is_in_doubt());
+        layout.freeing(self.slot(), finish)
     }
 
     /// Records the reply to [`Job::finish_step`]. If this returns `Ok`, the job is finished, cancelled or lost.
@@ -292,7 +309,8 @@ impl Job {
             self.end(self.parking(*attempt, Pause::Backoff { length, reason }), failed).await
         } else {
             let then = queue.layout().mark_failed(id, &self.lease.kept, self.failure(reason));
-            let marked = queue.commit(Layout::move_running(self.fence(), then)).await;
+            let mark = queue.layout().freeing(self.slot(), Layout::move_running(self.fence(), then));
+            let marked = queue.commit(mark).await;
             if marked.as_ref().is_err_and(|error| *error == ErrorKind::LockLost) {
                 self.check_for_cancellation().await;
             }
@@ -300,6 +318,12 @@ impl Job {
         };
         self.log_if_failed(&written, if is_parked { "park" } else { "mark_failed" });
         Ok(false)
+    }
+
+    /// Returns the job's [group](Queue::group).
+    #[must_use]
+    pub fn group(&self) -> Option<String> {
+        group_name(&self.claimed.id)
     }
 
     /// Removes the job from the queue.
@@ -496,13 +520,13 @@ struct Burial {
 
 impl Drop for LastTry {
     fn drop(&mut self) {
-        let Some(Burial { queue, job: ClaimedJob { id, value, attempt }, fence }) = self.0.lock().take() else {
+        let Some(Burial { queue, job: ClaimedJob { id, value, attempt, slot }, fence }) = self.0.lock().take() else {
             return;
         };
         // If this fails, the next worker that finds the job dead-letters it.
         queue.kv.engine().runtime().clone().spawn(async move {
             let then = queue.layout().bury(&id, value, FailedAttempt { attempt, at: queue.now(), reason: DROPPED });
-            let buried = queue.commit(Layout::move_running(fence, then)).await;
+            let buried = queue.commit(queue.layout().freeing(slot.as_ref(), Layout::move_running(fence, then))).await;
             log_if_failed(&buried, "bury", &queue, &id);
             if buried.is_ok() {
                 report_buried(&queue, &id, DROPPED);

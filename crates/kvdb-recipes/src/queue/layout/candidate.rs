@@ -6,7 +6,7 @@ use std::sync::Arc;
 use kvdb_core::Bytes;
 
 use super::values::LastStep;
-use super::{Directory, JobName, Layout, Priority, Tries};
+use super::{Directory, JobName, Layout, Priority, Slot, Tries};
 
 /// A job that was waiting when the worker searched. It may have moved since, so each transition checks it again.
 #[derive(Clone, Debug)]
@@ -16,7 +16,12 @@ pub(in crate::queue) struct Candidate {
     pub(in crate::queue) tries: Option<Tries>,
     /// Whether the claim is so likely to win that it does not ask why it has lost. If it does lose, it is sent again.
     pub(in crate::queue) is_likely_free: bool,
-    /// `None` for a job in `jobs/`.
+    /// The slot of its group that the claim also takes.
+    pub(in crate::queue) slot: Option<Slot>,
+    /// Whether the job's line may be empty after the claim.
+    pub(in crate::queue) ends_its_line: bool,
+    is_blocked: bool,
+    /// `None` for a job in `jobs/`. A blocked job is claimed like a parked one.
     parked: Option<Box<ParkedJob>>,
 }
 
@@ -39,12 +44,24 @@ pub(in crate::queue) struct HurriedJob {
 
 impl Candidate {
     pub(in crate::queue) fn new(id: &str) -> Self {
-        Self { id: id.into(), tries: None, is_likely_free: false, parked: None }
+        Self {
+            id: id.into(),
+            tries: None,
+            is_likely_free: false,
+            slot: None,
+            ends_its_line: false,
+            is_blocked: false,
+            parked: None,
+        }
     }
 
     pub(in crate::queue) fn parked(id: &str, key: &str, position: &str) -> Self {
         let parked = ParkedJob { key: key.to_owned(), position: position.to_owned(), value: None };
         Self { parked: Some(Box::new(parked)), ..Self::new(id) }
+    }
+
+    pub(in crate::queue) fn blocked(id: &str, key: &str) -> Self {
+        Self { is_blocked: true, ..Self::parked(id, key, id) }
     }
 
     pub(in crate::queue) fn is_parked(&self) -> bool {
@@ -95,7 +112,8 @@ impl Candidate {
 
     /// Returns whether the last attempt ended because its claim expired.
     pub(in crate::queue) fn has_expired(&self) -> bool {
-        !self.is_parked() && self.tries.as_ref().is_some_and(|tries| tries.last_step == LastStep::Claimed)
+        (self.is_blocked || !self.is_parked())
+            && self.tries.as_ref().is_some_and(|tries| tries.last_step == LastStep::Claimed)
     }
 
     /// Returns whether the job is parked and its value is unknown. The claim needs the value, to move it to `jobs/`.

@@ -1,17 +1,24 @@
 //! The options that a job's id carries, so that a worker knows them in every state without a read.
 //!
-//! An id is `[high-|low-]TIME-SERIAL[-tSECONDS][-kHASH]`: the priority, the engine's id, how long the job's record is kept, and
-//! the hash of its key. Workers of 0.2 take an id with any of the options for a foreign name, and leave its job alone.
+//! An id is `[high-|low-]TIME-SERIAL[-tSECONDS][-kHASH][-gGROUP]`: the priority, the engine's id, how long the job's record is kept, the
+//! hash of its key, and its encoded group. Workers of 0.2 take an id with any of the options for a foreign name, and leave its job alone.
 
 use std::fmt::Write as _;
 use std::time::{Duration, SystemTime};
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use siphasher::sip128::SipHasher;
 
 use super::{AFTER_ALL_TIMES, FIRST_NAME, name_after};
 
 /// The hexadecimal digits of a key's hash. With 96 bits, two keys of one queue never collide in practice.
 pub(super) const HASH_DIGITS: usize = 24;
+
+/// The bytes of a group's name that are percent-encoded.
+const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
+
+/// A longer encoded name is replaced by its beginning, `~` and its hash, so that a job's keys remain valid file names.
+const MOST_GROUP_BYTES: usize = 80;
 
 /// How urgent a job is. Workers take a due job of a higher priority before any of a lower one.
 ///
@@ -70,13 +77,14 @@ impl Priority {
 
 /// The options of a job that its id carries.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::queue) struct IdOptions {
+pub(in crate::queue) struct IdOptions<'a> {
     pub(in crate::queue) priority: Priority,
     /// Zero if the job leaves no record.
     pub(in crate::queue) kept_for: Duration,
+    pub(in crate::queue) group: Option<&'a str>,
 }
 
-impl IdOptions {
+impl IdOptions<'_> {
     /// Adds the options to an id from the engine.
     pub(in crate::queue) fn add_to(self, mut id: String, key: Option<&str>) -> String {
         id.insert_str(0, self.priority.prefix());
@@ -87,8 +95,37 @@ impl IdOptions {
         if let Some(key) = key {
             let _ = write!(id, "-k{}", hash(key));
         }
+        if let Some(group) = self.group {
+            let _ = write!(id, "-g{}", encoded(group));
+        }
         id
     }
+}
+
+fn encoded(group: &str) -> String {
+    let whole = utf8_percent_encode(group, ENCODED).to_string();
+    if whole.len() <= MOST_GROUP_BYTES {
+        return whole;
+    }
+    let mut start = String::new();
+    for character in group.chars() {
+        let next = utf8_percent_encode(character.encode_utf8(&mut [0; 4]), ENCODED).to_string();
+        if start.len() + next.len() + HASH_DIGITS >= MOST_GROUP_BYTES {
+            break;
+        }
+        start.push_str(&next);
+    }
+    format!("{start}~{}", hash(group))
+}
+
+/// Returns the encoded group in a job's id, or in the name of a slot.
+pub(in crate::queue) fn group_of(id: &str) -> Option<&str> {
+    id.split_once("-g").map(|(_, group)| group)
+}
+
+/// Returns the name of a job's group.
+pub(in crate::queue) fn group_name(id: &str) -> Option<String> {
+    group_of(id).map(|group| percent_decode_str(group).decode_utf8_lossy().into_owned())
 }
 
 /// Returns the name that stands for a job's key, so that a user's text never becomes a part of a path.
@@ -106,5 +143,5 @@ pub(in crate::queue) fn key_hash(id: &str) -> Option<&str> {
 }
 
 fn option(id: &str, letter: char) -> Option<&str> {
-    id.split('-').find_map(|field| field.strip_prefix(letter))
+    id.split('-').take_while(|field| !field.starts_with('g')).find_map(|field| field.strip_prefix(letter))
 }

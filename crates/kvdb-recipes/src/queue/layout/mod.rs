@@ -7,17 +7,18 @@
 //!
 //! | state | keys | transitions |
 //! |---|---|---|
-//! | waiting | `jobs/ID`, or a parked key that is due | `claim` → running; `bury` → dead if no attempt is left; `park` → retrying if a later attempt has crashed; `cancel` → cancelled |
+//! | waiting | `jobs/ID`, or a parked key that is due | `claim` → running; `bury` → dead if no attempt is left; `park` → retrying if a later attempt has crashed; `block` → blocked; `cancel` → cancelled |
+//! | blocked | `job-groups/LINE/ID`, see [`group`] | those of a waiting job |
 //! | running | `jobs/ID`, and `claims/ID` on the worker's lease | `finish` → finished; `cancel` → cancelled; `give_back` → waiting; `park` → retrying or scheduled; `mark_failed` → retrying; `bury` → dead; the lease expires → waiting |
 //! | retrying | the parked key `jobs-failed/NAME`; or `jobs/ID`, and `claims/ID` with the value `failed` | its time comes, the lease expires, or `make_due` → waiting; `cancel` → cancelled |
 //! | scheduled | the parked key `jobs_scheduled/ID` if it was added with a delay, or `jobs_scheduled/NAME` if it was snoozed | its time comes, or `make_due` → waiting; `cancel` → cancelled |
 //! | dead | `dead/ID` | `revive` → waiting; `discard` → gone |
 //! | finished, cancelled | `finished/ID` or `cancelled/ID` ([`Record`]), with an entry in `expiry/` ([`Expiry`]); no key unless the id has a period | `expire` → gone |
 //!
-//! The job's value is stored in exactly one of `jobs/ID`, a parked key (see below) and `dead/ID`. Two more keys describe
+//! The job's value is stored in exactly one of `jobs/ID`, a parked key (see below), a line and `dead/ID`. Two more keys describe
 //! a job without affecting its state. `tries/ID` counts its attempts and names its parked key ([`Tries`]). `why/ID`
 //! records its last failure ([`LastFailure`]) until it is claimed again. Idle workers queue for the watch lock, which is
-//! named `turn`. While `jobs-paused` exists, every claim fails.
+//! named `turn`, or `turn-N` if they limit each group to N jobs. While `jobs-paused` exists, every claim fails.
 //!
 //! A job's key is stored in `keys/HASH` ([`KeyEntry`]), from the put until the job is gone. An entry whose job is gone anyway counts as
 //! absent.
@@ -31,7 +32,7 @@
 //! copy, but never concurrently.
 //!
 //! A job that is not due is *parked* outside `jobs/`, so that searches don't have to skip it. The directories sort as
-//! `jobs-failed`, `jobs`, `jobs_scheduled`, so a single range read returns all unfinished jobs at one revision, with or
+//! `job-groups`, `jobs-failed`, `jobs`, `jobs_scheduled`, so a single range read returns all unfinished jobs at one revision, with or
 //! without those scheduled for later.
 //!
 //! A delayed job is *hurried* if `make_due` has made it due early. Its id still lies in the future, so it would sort
@@ -39,6 +40,7 @@
 //! instead of `mark_failed`. If its claim expires, it does wait in `jobs/`, where the finder looks for it separately.
 
 mod candidate;
+mod group;
 mod id;
 mod record;
 mod span;
@@ -51,8 +53,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use kvdb_core::for_recipes::{is_hex, is_job_id, microseconds, unix_microseconds};
 
 pub(super) use self::candidate::{Candidate, HurriedJob};
+pub(super) use self::group::{AFTER_ALL_SLOTS, Line, OPS_TO_BLOCK, Slot};
 pub use self::id::Priority;
-pub(super) use self::id::{IdOptions, kept_for, key_hash};
+pub(super) use self::id::{IdOptions, group_name, group_of, kept_for, key_hash};
 pub(super) use self::record::{Expiry, KeyEntry, Record, Tombstone};
 pub(super) use self::span::Span;
 pub use self::state::JobState;
@@ -71,6 +74,7 @@ const AFTER_ALL_TIMES: &str = "g";
 const TIME_DIGITS: usize = 16;
 
 const WATCH_LOCK: &str = "turn";
+const INBOX_LOCK: &str = "inbox";
 const PAUSE: &str = "jobs-paused";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,15 +90,17 @@ pub(super) enum Directory {
     Cancelled,
     Expiry,
     Keys,
+    Blocked,
+    Markers,
 }
 
 impl Directory {
-    /// The directories that store job values.
+    /// The directories that store job values, apart from the groups' lines.
     const WITH_JOBS: [Self; 4] = [Self::Jobs, Self::Failed, Self::Scheduled, Self::Dead];
 
     pub(super) const WITH_UNFINISHED_JOBS: [Self; 3] = [Self::Jobs, Self::Failed, Self::Scheduled];
 
-    const ALL: [Self; 11] = [
+    const ALL: [Self; 13] = [
         Self::Jobs,
         Self::Claims,
         Self::Tries,
@@ -106,6 +112,8 @@ impl Directory {
         Self::Cancelled,
         Self::Expiry,
         Self::Keys,
+        Self::Blocked,
+        Self::Markers,
     ];
 
     /// Returns whether a queue writes keys with such a name in this directory.
@@ -116,6 +124,8 @@ impl Directory {
             Self::Finished | Self::Cancelled => is_job_id(name) && kept_for(name).is_some(),
             Self::Expiry => Expiry::parse(name).is_some(),
             Self::Keys => name.len() == id::HASH_DIGITS && is_hex(name),
+            Self::Blocked => Line::id_in(name).is_some(),
+            Self::Markers => Line::is_name(name),
         }
     }
 
@@ -132,6 +142,8 @@ impl Directory {
             Self::Cancelled => "cancelled",
             Self::Expiry => "expiry",
             Self::Keys => "keys",
+            Self::Blocked => "job-groups",
+            Self::Markers => "jobs-waiting",
         }
     }
 }
@@ -153,14 +165,17 @@ impl<'a> Layout<'a> {
 
     /// Returns the name of a key within a directory, or `None` if the key is elsewhere or foreign.
     pub(super) fn name_in(self, directory: Directory, key: &str) -> Option<&str> {
-        let name =
-            key.strip_prefix(self.queue)?.strip_prefix('/')?.strip_prefix(directory.name())?.strip_prefix('/')?;
-        directory.accepts(name).then_some(name)
+        self.any_name_in(directory, key).filter(|name| directory.accepts(name))
+    }
+
+    fn any_name_in(self, directory: Directory, key: &str) -> Option<&str> {
+        key.strip_prefix(self.queue)?.strip_prefix('/')?.strip_prefix(directory.name())?.strip_prefix('/')
     }
 
     /// Returns whether the key is one of this queue's, and not foreign.
     pub(super) fn owns(self, key: &str) -> bool {
         Directory::ALL.into_iter().any(|directory| self.name_in(directory, key).is_some())
+            || self.slot_of(key).is_some()
     }
 
     /// Returns the name of a parked key within its directory, or `None` for any other key.
@@ -170,7 +185,8 @@ impl<'a> Layout<'a> {
 
     /// Returns a key's name within its directory, or `None` if that directory does not store job values.
     pub(super) fn job_name(self, key: &str) -> Option<&str> {
-        Directory::WITH_JOBS.into_iter().find_map(|directory| self.name_in(directory, key))
+        let name = Directory::WITH_JOBS.into_iter().find_map(|directory| self.name_in(directory, key));
+        name.or_else(|| Line::id_in(self.any_name_in(Directory::Blocked, key)?))
     }
 
     /// Returns the id of the job that is stored under `key`.
@@ -181,8 +197,14 @@ impl<'a> Layout<'a> {
         }
     }
 
-    pub(super) fn watch_lock(self) -> String {
-        format!("{}/{WATCH_LOCK}", self.queue)
+    /// Workers with different limits can take different jobs, so one of each must be watching.
+    pub(super) fn watch_lock(self, per_group: Option<u32>) -> String {
+        let limit = per_group.map(|limit| format!("-{limit}")).unwrap_or_default();
+        format!("{}/{WATCH_LOCK}{limit}", self.queue)
+    }
+
+    pub(super) fn inbox_lock(self) -> String {
+        format!("{}/{INBOX_LOCK}", self.queue)
     }
 
     pub(super) fn pause(self) -> String {
@@ -205,7 +227,12 @@ impl<'a> Layout<'a> {
     }
 
     pub(super) fn span(self, directory: Directory, start: &str, end: &str) -> Span<'a> {
-        Span { layout: self, start: self.key(directory, start), end: self.key(directory, end) }
+        Span {
+            layout: self,
+            start: self.key(directory, start),
+            end: self.key(directory, end),
+            keeps: |layout, key| layout.owns(key),
+        }
     }
 
     /// Returns the span of a whole directory.
@@ -215,8 +242,13 @@ impl<'a> Layout<'a> {
 
     /// Returns the span of all jobs that are not dead.
     pub(super) fn unfinished_jobs(self) -> Span<'a> {
-        let start = self.key(Directory::Failed, FIRST_NAME);
-        Span { layout: self, start, end: self.key(Directory::Scheduled, AFTER_ALL_NAMES) }
+        let start = self.key(Directory::Blocked, FIRST_NAME);
+        Span { start, keeps: |layout, key| layout.job_name(key).is_some(), ..self.all_of(Directory::Scheduled) }
+    }
+
+    /// Like [`Layout::unfinished_jobs`], but with the markers of the groups' lines in place of their jobs.
+    pub(super) fn unblocked_jobs(self) -> Span<'a> {
+        Span { start: self.key(Directory::Failed, FIRST_NAME), ..self.all_of(Directory::Scheduled) }
     }
 }
 
@@ -267,7 +299,8 @@ pub(super) fn queue_of(key: &str) -> Option<&str> {
     if name == PAUSE {
         return Some(path);
     }
-    let (queue, _directory) = path.rsplit_once('/')?;
-    let layout = Layout { queue };
-    layout.job_name(key).or_else(|| layout.id_of_record(key)).map(|_| queue)
+    let (parent, _directory) = path.rsplit_once('/')?;
+    let is_its_key = |queue: &&str| Layout { queue }.job_name(key).or(Layout { queue }.id_of_record(key)).is_some();
+    // A blocked job lies one level deeper.
+    [parent].into_iter().chain(parent.rsplit_once('/').map(|(queue, _)| queue)).find(is_its_key)
 }

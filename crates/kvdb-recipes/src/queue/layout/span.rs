@@ -17,6 +17,8 @@ pub(in crate::queue) struct Span<'a> {
     pub(super) layout: Layout<'a>,
     pub(in crate::queue) start: String,
     pub(in crate::queue) end: String,
+    /// Which of the keys in the range belong to the span.
+    pub(super) keeps: fn(Layout<'_>, &str) -> bool,
 }
 
 impl Span<'_> {
@@ -24,7 +26,7 @@ impl Span<'_> {
     pub(in crate::queue) async fn each_key(&self, kv: &Handle, mut visit: impl FnMut(String)) -> Result<()> {
         let mut pages = self.pages(kv, with!(ListOptions::default(), keys_only = true)).await?;
         while let Some(page) = pages.next().await.transpose()? {
-            page.names.into_iter().filter(|key| self.layout.owns(key)).for_each(&mut visit);
+            page.names.into_iter().filter(|key| (self.keeps)(self.layout, key)).for_each(&mut visit);
         }
         Ok(())
     }
@@ -41,13 +43,18 @@ impl Span<'_> {
 
     pub(in crate::queue) async fn pairs(&self, kv: &Handle) -> Result<Vec<KvPair>> {
         let mut pairs = self.listing(kv, ListOptions::default()).await?.pairs;
-        pairs.retain(|pair| self.layout.owns(&pair.key));
+        pairs.retain(|pair| (self.keeps)(self.layout, &pair.key));
         Ok(pairs)
     }
 
     pub(in crate::queue) async fn first_keys(&self, kv: &Handle, count: usize) -> Result<Vec<String>> {
         let list = |limit| self.listing(kv, with!(ListOptions::default(), limit, keys_only = true));
-        self.first(count, |limit| list(Some(limit)).map_ok(|listing| listing.names), |key| self.layout.owns(key)).await
+        self.first(
+            count,
+            |limit| list(Some(limit)).map_ok(|listing| listing.names),
+            |key| (self.keeps)(self.layout, key),
+        )
+        .await
     }
 
     pub(in crate::queue) async fn first_pairs(&self, kv: &Handle, count: usize) -> Result<Vec<KvPair>> {
@@ -61,7 +68,7 @@ impl Span<'_> {
         is_wanted: impl Fn(&KvPair) -> bool,
     ) -> Result<Vec<KvPair>> {
         let list = |limit| self.listing(kv, with!(ListOptions::default(), limit));
-        let is_wanted = |pair: &KvPair| self.layout.owns(&pair.key) && is_wanted(pair);
+        let is_wanted = |pair: &KvPair| (self.keeps)(self.layout, &pair.key) && is_wanted(pair);
         self.first(count, |limit| list(Some(limit)).map_ok(|listing| listing.pairs), is_wanted).await
     }
 

@@ -28,6 +28,8 @@ pub enum JobState {
     Finished,
     /// The job was cancelled, and [its record](crate::Queue::keep_finished) is still kept.
     Cancelled,
+    /// The job is due, but waits for its turn in its [group](crate::Queue::concurrency_per_group).
+    Blocked,
 }
 
 impl JobState {
@@ -43,6 +45,7 @@ impl JobState {
         match claim {
             Some(Claim::Held) => Self::Running,
             Some(Claim::Failed) => Self::Retrying,
+            Some(Claim::Restored) | None if layout.is_blocked(key) => Self::Blocked,
             Some(Claim::Restored) | None if is_due => Self::Waiting,
             Some(Claim::Restored) | None if layout.name_in(Directory::Failed, key).is_some() => Self::Retrying,
             Some(Claim::Restored) | None => Self::Scheduled,
@@ -95,6 +98,7 @@ pub(in crate::queue) struct JobKeys {
     pub(in crate::queue) dead: Option<KvPair>,
     /// The parked key that `tries` names.
     parked: Option<KvPair>,
+    blocked: Option<KvPair>,
     pub(in crate::queue) why: Option<KvPair>,
     finished: Option<KvPair>,
     cancelled: Option<KvPair>,
@@ -114,13 +118,19 @@ impl JobKeys {
         let keys = Self::DIRECTORIES.map(|directory| layout.key(directory, id));
         let why = layout.key(Directory::Reasons, id);
         let record = |directory| kept_for(id).map(|_| layout.key(directory, id));
-        let mut optional = [None, record(Directory::Finished), record(Directory::Cancelled), layout.key_entry_of(id)];
+        let mut optional = [
+            None,
+            layout.blocked_key(id),
+            record(Directory::Finished),
+            record(Directory::Cancelled),
+            layout.key_entry_of(id),
+        ];
         loop {
             let wanted = keys.iter().chain([&why]).chain(optional.iter().flatten());
             let reply = wanted.fold(kv.txn(), |reads, key| reads.then(txn::get(key))).await?;
             let mut pairs = reply.results.iter().map(|result| result.pair().cloned());
             let [claim, tries, job, delayed, dead, why] = std::array::from_fn(|_| pairs.next().flatten());
-            let [parked, finished, cancelled, key_entry] =
+            let [parked, blocked, finished, cancelled, key_entry] =
                 optional.each_ref().map(|key| key.as_ref().and_then(|_| pairs.next().flatten()));
             let tries = tries.map(|pair| Tries::read(layout, &pair));
             let named = tries.as_ref().and_then(Tries::parked_key).map(str::to_owned);
@@ -128,7 +138,20 @@ impl JobKeys {
             let [parked_key, ..] = &mut optional;
             if named == *parked_key {
                 let id = id.to_owned();
-                return Ok(Self { id, claim, tries, job, delayed, dead, parked, why, finished, cancelled, key_entry });
+                return Ok(Self {
+                    id,
+                    claim,
+                    tries,
+                    job,
+                    delayed,
+                    dead,
+                    parked,
+                    blocked,
+                    why,
+                    finished,
+                    cancelled,
+                    key_entry,
+                });
             }
             *parked_key = named;
         }
@@ -141,7 +164,7 @@ impl JobKeys {
 
     /// Returns the key that stores the job's value, ignoring `dead/ID`.
     pub(in crate::queue) fn live_copy(&self) -> Option<&KvPair> {
-        self.job.as_ref().or(self.delayed.as_ref()).or(self.parked.as_ref())
+        self.job.as_ref().or(self.delayed.as_ref()).or(self.parked.as_ref()).or(self.blocked.as_ref())
     }
 
     /// Returns the state of the job, or `None` if it is gone.
@@ -162,7 +185,7 @@ impl JobKeys {
     }
 
     pub(super) fn parked_keys(&self) -> impl Iterator<Item = &str> {
-        self.delayed.iter().chain(&self.parked).map(|parked| parked.key.as_str())
+        self.delayed.iter().chain(&self.parked).chain(&self.blocked).map(|parked| parked.key.as_str())
     }
 
     /// Returns conditions that hold if none of the keys has changed since it was read.
@@ -173,6 +196,7 @@ impl JobKeys {
             [revision(&self.claim), tries, revision(&self.job), revision(&self.delayed), revision(&self.dead)];
         let keys = Self::DIRECTORIES.map(|directory| layout.key(directory, &self.id));
         let by_id = keys.into_iter().zip(revisions).map(|(key, revision)| txn::modified(key).eq(revision));
-        by_id.chain(self.parked.iter().map(|parked| txn::modified(&parked.key).eq(parked.modified_index))).collect()
+        let elsewhere = self.parked.iter().chain(&self.blocked);
+        by_id.chain(elsewhere.map(|copy| txn::modified(&copy.key).eq(copy.modified_index))).collect()
     }
 }

@@ -11,14 +11,14 @@ use kvdb_core::{Bytes, Compare, Fence, KvPair, Lease, LeaseId, Txn, TxnOp, TxnRe
 
 use super::{
     Candidate, Claim, Directory, Expiry, FailedAttempt, HurriedJob, JobKeys, JobName, JobState, KeyEntry, Layout,
-    Record, Tombstone, Tries,
+    Record, Slot, Tombstone, Tries,
 };
 
 /// The most bytes of results that a job may add to a full store when it finishes.
 const MOST_RESULT_BYTES: usize = 4096;
 
 /// Returns an empty transition.
-fn transition() -> Txn {
+pub(super) fn transition() -> Txn {
     with!(Txn::default(), allow_when_full = true)
 }
 
@@ -75,13 +75,18 @@ impl Layout<'_> {
         if job.tries.as_ref().is_some_and(Tries::may_have_failed) {
             then.push(txn::delete(key(Directory::Reasons)));
         }
-        let otherwise = if job.is_likely_free {
+        let mut otherwise = if job.is_likely_free {
             Vec::new()
         } else {
             vec![txn::get(key(Directory::Claims)), txn::get(key(Directory::Tries)), txn::get(self.pause())]
         };
         let mut when = self.is_waiting(job);
         when.push(txn::absent(self.pause()));
+        if let Some(slot) = job.slot.as_ref().map(|slot| self.slot_key(slot)) {
+            when.push(txn::absent(&slot));
+            then.push(txn::put(&slot, &*job.id).lease(lease));
+            otherwise.extend((!job.is_likely_free).then(|| txn::get(slot)));
+        }
         with!(transition(), when, then, otherwise)
     }
 
@@ -154,7 +159,14 @@ impl Layout<'_> {
     /// Like [`Layout::give_back`], but for a claim that has no fence because the store's reply never arrived.
     pub(in crate::queue) fn give_back_unconfirmed(self, job: &Candidate, lease: &LeaseId) -> Txn {
         let when = vec![txn::attached(self.key(Directory::Claims, &job.id), lease)];
-        with!(transition(), when, then = self.give_back(&job.id, job.attempts(), job.hurried(self).as_ref()))
+        let then = self.give_back(&job.id, job.attempts(), job.hurried(self).as_ref());
+        self.freeing(job.slot.as_ref(), with!(transition(), when, then))
+    }
+
+    /// Makes a transition of a running job also free its slot.
+    pub(in crate::queue) fn freeing(self, slot: Option<&Slot>, mut transition: Txn) -> Txn {
+        transition.then.extend(slot.map(|slot| txn::delete(self.slot_key(slot))));
+        transition
     }
 
     /// Running → retrying or scheduled.
@@ -214,7 +226,8 @@ impl Layout<'_> {
         with!(transition(), when, then = vec![txn::delete(&claim.key)])
     }
 
-    /// Any unfinished state → cancelled. A running job leaves a [`Tombstone`] for its worker.
+    /// Any unfinished state → cancelled. A running job leaves a [`Tombstone`] for its worker, and keeps its slot until
+    /// that worker has stopped it.
     pub(in crate::queue) fn cancel(self, job: &JobKeys, now: SystemTime) -> Txn {
         let key = |directory| self.key(directory, &job.id);
         let mut then = vec![txn::delete(key(Directory::Jobs)), txn::delete(key(Directory::Claims))];
@@ -313,7 +326,7 @@ pub(in crate::queue) enum ClaimReply<'a> {
     },
     /// The queue is paused.
     Paused,
-    /// The job is already claimed.
+    /// The job or its slot is already claimed.
     Claimed,
     /// The job is unclaimed, but its key is gone or its `tries` differ from what the worker assumed.
     Unclaimed {
@@ -332,9 +345,9 @@ impl<'a> ClaimReply<'a> {
                 let value = job.parked_value().unwrap_or(&stored.pair()?.value).clone();
                 Some(Self::Won { claim: claim.pair()?, value })
             }
-            (false, [_claim, _tries, TxnResult::Get(Some(_))]) => Some(Self::Paused),
-            (false, [TxnResult::Get(Some(_)), _tries, _pause]) => Some(Self::Claimed),
-            (false, [_claim, tries, _pause]) => {
+            (false, [_claim, _tries, TxnResult::Get(Some(_)), ..]) => Some(Self::Paused),
+            (false, [TxnResult::Get(Some(_)), _, _, ..] | [_, _, _, TxnResult::Get(Some(_))]) => Some(Self::Claimed),
+            (false, [_claim, tries, _pause, ..]) => {
                 Some(Self::Unclaimed { tries: tries.pair().map(|pair| Tries::read(layout, pair)) })
             }
             (false, []) if job.is_likely_free => Some(Self::Unexplained),

@@ -64,24 +64,14 @@ mod nightly {
     }
 }
 
+#[cfg(feature = "cron")]
 mod calendar {
-    use chrono::{DateTime, Utc};
-    use chrono_tz::Europe::Berlin;
     use kvdb::prelude::*;
     use kvdb::recipes::{Once, OnceTurn};
-    use std::time::SystemTime;
-
-    fn next_tick(cron: &cron::Schedule, after: SystemTime) -> Option<SystemTime> {
-        let local = DateTime::<Utc>::from(after).with_timezone(&Berlin);
-        // When the clocks go back, an hour's times occur twice. Keep only the first of each.
-        let is_first = |tick: &DateTime<_>| tick.naive_local().and_local_timezone(Berlin).earliest() == Some(*tick);
-        cron.after(&local).find(is_first).map(SystemTime::from)
-    }
 
     /// Sends a report on weekdays at 06:30 in Berlin.
-    async fn reports(kv: &Handle, stop: impl Future) -> anyhow::Result<()> {
-        let cron: cron::Schedule = "0 30 6 * * Mon-Fri".parse()?;
-        Ok(Once::new(kv, "report").schedule(move |after| next_tick(&cron, after)).run_until(stop, report).await?)
+    async fn reports(kv: &Handle, stop: impl Future) -> kvdb::Result<()> {
+        Once::new(kv, "report").cron("30 6 * * 1-5", "Europe/Berlin")?.run_until(stop, report).await
     }
 
     async fn report(turn: OnceTurn) -> anyhow::Result<()> {
@@ -93,9 +83,11 @@ mod calendar {
     async fn it_runs_on_each_weekday_at_half_past_six_in_berlin() -> anyhow::Result<()> {
         let kv = kvdb::sim::Sim::like(kvdb::sim::Profile::Memory).client("a")?;
         let week = tokio::time::sleep(std::time::Duration::from_secs(7 * 86_400));
-        let numbers = super::recorded(&kv, "report", reports(&kv, week)).await?;
+        let numbers = super::recorded(&kv, "report", async { anyhow::Ok(reports(&kv, week).await?) }).await?;
         let in_berlin = |number: &u64| {
-            let time = DateTime::from_timestamp(number.cast_signed(), 0).unwrap().with_timezone(&Berlin);
+            let time = chrono::DateTime::from_timestamp(number.cast_signed(), 0)
+                .unwrap()
+                .with_timezone(&chrono_tz::Europe::Berlin);
             format!("{} {}", chrono::Datelike::weekday(&time), time.time())
         };
         let mut ticks = Vec::from_iter(numbers.iter().map(in_berlin));
@@ -110,7 +102,7 @@ mod calendar {
             // The job is deployed on a Tuesday at midnight, and no replica is up at its tick.
             reports(&trial.observer, tokio::time::sleep(crate::pages::SECOND)).await?;
             tokio::time::sleep(6 * 3600 * crate::pages::SECOND).await;
-            trial.run(async |kv| reports(kv, trial.written("once/report")).await).await?;
+            trial.run(async |kv| anyhow::Ok(reports(kv, trial.written("once/report")).await?)).await?;
             assert!(crate::pages::was_written_once(&trial.observer, "once/report").await?);
             Ok(())
         });
