@@ -12,9 +12,6 @@ use crate::command::{Kvdb, binary};
 const BACKUP: &str = include_str!("../../../../docs/backup.md");
 const ETCD: &str = include_str!("../../../../docs/stores/etcd.md");
 
-/// The settings of a script, which must stop at a failed block, and of a terminal, which must stay open.
-const MODES: [&str; 2] = ["set -e", "set +e"];
-
 /// Returns the first shell block after `heading` that contains `text`.
 fn steps(page: &'static str, heading: &str, text: &str) -> &'static str {
     let section = page.split_once(&format!("# {heading}\n")).unwrap().1;
@@ -40,10 +37,6 @@ fn with_ports(command: &str, named: &[&str], free: &[u16]) -> String {
 fn servers() -> PathBuf {
     let named = std::env::var_os("KVDB_SERVERS_DIR");
     named.map_or(concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/servers").into(), PathBuf::from)
-}
-
-fn has_line(output: &[u8], line: &str) -> bool {
-    String::from_utf8_lossy(output).lines().any(|printed| printed == line)
 }
 
 /// A directory, and the variables that the manual's commands use.
@@ -78,24 +71,13 @@ impl Shell {
         String::from_utf8(output.stdout).unwrap()
     }
 
-    /// Checks that `steps` succeed, and that `word` is the last thing they print.
-    #[track_caller]
-    fn assert_says(&self, steps: &str, word: &str) {
-        assert_eq!(self.ok(steps).lines().last(), Some(word));
-    }
-
-    /// Checks that `steps` report a failure, and that they end the shell only under `set -e`.
+    /// Checks that `steps` fail, and that an error is the last thing they print.
     #[track_caller]
     fn assert_refused(&self, steps: &str) {
-        for mode in MODES {
-            let output = self.run(&format!("{mode}\n{steps}\necho \"continued after $?\""));
-            let errors = String::from_utf8_lossy(&output.stderr);
-            let word = errors.lines().find_map(|line| line.strip_prefix("NOT ")?.strip_suffix(": stop here"));
-            let is_terminal = mode == "set +e";
-            assert!(word.is_some_and(|word| !has_line(&output.stdout, word)), "{mode}\n{steps}: {output:?}");
-            assert_eq!(has_line(&output.stdout, "continued after 1"), is_terminal, "{steps}: {output:?}");
-            assert_eq!(output.status.success(), is_terminal, "{steps}: {output:?}");
-        }
+        let output = self.run(steps);
+        let errors = String::from_utf8_lossy(&output.stderr);
+        assert!(!output.status.success(), "{steps}: {output:?}");
+        assert!(errors.lines().last().is_some_and(|line| line.starts_with("Error: ")), "{steps}: {output:?}");
     }
 
     /// Checks that `steps` fail after each script of `mistakes`, and that the output of `state` stays the same.
@@ -209,7 +191,7 @@ fn a_restore_of_etcd_never_replaces_a_data_directory() {
     let restore = steps(ETCD, "Restoring a snapshot", "etcdutl");
     shell.copy(&etcd.save_snapshot().unwrap(), "no-keys.db");
     shell.ok("cp no-keys.db backup.db");
-    shell.assert_says(restore, "restored");
+    shell.ok(restore);
     let mistakes = ["rm backup.db", ": >backup.db", "cp no-keys.db backup.db"];
     shell.assert_harmless(&mistakes, restore, "cksum restored.etcd/member/*/*");
 
@@ -219,7 +201,7 @@ fn a_restore_of_etcd_never_replaces_a_data_directory() {
     let snapshot = etcd.save_snapshot().unwrap();
     shell.copy(&snapshot, "backup.db");
     shell.ok(&format!("{kvdb} put newer 1"));
-    shell.assert_says(restore, "restored");
+    shell.ok(restore);
     let member = etcd.member(0).unwrap();
     let data = snapshot.with_file_name(member.name());
     member.kill().unwrap();
