@@ -42,12 +42,21 @@ impl SqlInbox {
         format!("{}_inbox", self.client.config.schema)
     }
 
-    /// Calls an idempotent function of the inbox. Returns no rows if it is not installed, or belongs to a logical subscriber's copy.
+    /// Returns `false` if the inbox is not installed, or belongs to a logical subscriber's copy.
+    fn is_usable(&self) -> bool {
+        *self.client.store.has_inbox.borrow() && !self.client.store.subscription.is_passive()
+    }
+
+    /// Calls an idempotent function of the inbox. Returns no rows unless that is usable.
     async fn call_inbox(&self, call: Call) -> Result<Vec<Row>> {
-        let link = self.client.link().await?;
-        if !*self.client.store.has_inbox.borrow() || self.client.store.subscription.is_passive() {
+        if self.client.store.level() == 0 {
+            // A new handle learns of the inbox when it connects.
+            self.client.link().await?;
+        }
+        if !self.is_usable() {
             return Ok(Vec::new());
         }
+        let link = self.client.link().await?;
         let sql = format!("SELECT * FROM \"{}\".{}", self.inbox_schema(), call.invocation(call.arguments.len()));
         let rows = in_task(async move { link.promptly(link.rows(&sql, &call.typed_arguments())).await }).await;
         rows.map_err(|error| match error.kind() {
@@ -110,7 +119,7 @@ impl Inbox for SqlInbox {
 
     async fn counts(&self, prefix: &str) -> Result<Vec<InboxCount>> {
         let rows = self.call_inbox(Call::new("count_rows").with(prefix.to_owned(), Type::TEXT)).await?;
-        if *self.client.store.has_inbox.borrow() && !self.client.store.subscription.is_passive() {
+        if self.is_usable() {
             // A row disappears at its commit, but readers see its job only once that is on disk.
             self.client.ask(Call::new("publish")).await?;
         }

@@ -21,6 +21,8 @@ use crate::watch::poll::{keep_polling, poll};
 const TICK: Duration = Duration::from_millis(250);
 /// How often the other clients try to take over the duty. Jitter keeps them from all trying at the same time.
 const ASK: Duration = Duration::from_millis(800);
+/// How often that call also checks whether the inbox has been installed.
+const INBOX: Duration = Duration::from_secs(5);
 /// How often the client on duty trims the history.
 const HISTORY: Duration = Duration::from_secs(1);
 /// `kvdb_trim` stops after 100 ms even if it has more to delete. A call that has kept the server busy for this long has probably left a backlog.
@@ -70,6 +72,7 @@ struct Upkeep {
     /// Whether the store may have been replaced since the connections were opened, perhaps by a subscriber's copy.
     may_be_replaced: bool,
     asked: Option<Instant>,
+    looked_for_inbox: Option<Instant>,
     history: Option<Instant>,
     shrunk: Option<Instant>,
 }
@@ -147,11 +150,15 @@ impl Upkeep {
             let pause = if self.on_duty { TICK } else { ASK.mul_f64(rand::random_range(0.8..1.2)) };
             if is_due(&mut self.asked, pause) {
                 let began = Instant::now();
-                let rows = link.call(Call::new("on_duty").number(self.client).with_inbox()).await?;
+                let call = Call::new("on_duty").number(self.client);
+                let looks_for_inbox = is_due(&mut self.looked_for_inbox, INBOX);
+                let rows = link.call(if looks_for_inbox { call.with_inbox() } else { call }).await?;
                 round_trip = began.elapsed();
                 let reply = rows.first().and_then(|row| row.number).unwrap_or_default();
                 self.on_duty = reply & 1 != 0;
-                client.store.note_inbox(reply & 2 != 0);
+                if looks_for_inbox {
+                    client.store.note_inbox(reply & 2 != 0);
+                }
                 if self.on_duty {
                     expire_leases(link).await?;
                 }

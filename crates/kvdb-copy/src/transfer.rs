@@ -140,6 +140,9 @@ impl Transfer {
     }
 
     async fn run(&self, step: Step) -> Result<Transferred> {
+        if self.is_tree {
+            kvdb_recipes::internal::empty_inbox(&self.kv, &self.from).await?;
+        }
         let (pairs, copied) = self.read().await?;
         let (old, new) = pairs.split_at(copied);
         let done = |is_atomic| Transferred { keys: pairs.len() as u64, is_atomic };

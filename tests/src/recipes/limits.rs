@@ -260,11 +260,9 @@ pub(super) async fn missed_periods(ctx: Ctx) -> Proof {
 
 pub(super) async fn empty_inbox(ctx: Ctx) -> Proof {
     let kv = ctx.open().await?;
-    let installed = Queue::install_inbox(&kv, &[]).await;
-    if kv.engine().inbox().is_some() {
-        ensure!(installed?.ends_with("_inbox"), "the schema has another name");
-    } else {
-        expect_kind(installed, &ErrorKind::InvalidArgument)?;
+    // PostgreSQL's own tests install it, because the tests here share their store.
+    if kv.engine().inbox().is_none() {
+        expect_kind(Queue::install_inbox(&kv, &[]).await, &ErrorKind::InvalidArgument)?;
     }
     let queue = Queue::new(&kv, "mail");
     queue.put("job").await?;

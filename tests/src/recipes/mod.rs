@@ -90,12 +90,12 @@ tests! {
         "13.47 a group works again after its keys were copied", needs(LEASES) => limits::copied_groups;
         "13.48 handles share a rate limit, and its burst" => limits::shared_rate;
         "13.48 a worker chooses its job once it has a permit", needs(LEASES) => limits::throttled_queue;
+        "13.49 missed periods are skipped", needs(LEASES) => limits::missed_periods;
+        "13.50 only PostgreSQL has an inbox, and a queue works without it", needs(LEASES) => limits::empty_inbox;
         "13.29 work that fails or panics is reported and retried", needs(LEASES) => lifecycle::retries;
         "13.31 a refusal that passes does not repeat finished work", needs(LEASES) => lifecycle::records_after_a_refusal;
     }
     EachKind {
-        "13.49 missed periods are skipped", needs(LEASES) => limits::missed_periods;
-        "13.50 only PostgreSQL has an inbox, and an empty one changes nothing", needs(LEASES) => limits::empty_inbox;
         "13.24 a dropped call drops its work and frees its shards", needs(LEASES) => shards::dropped;
         "13.24 closing the handle ends the call and the watch of the owners", needs(LEASES) => shards::closed;
         "13.24 it works in the lock layout of etcd's own clients", needs(LEASES|ETCD_LOCKS) => shards::etcd_layout;

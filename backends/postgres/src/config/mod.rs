@@ -199,7 +199,8 @@ pub enum Create {
     /// At the first call: `create=true`.
     #[default]
     AtOnce,
-    /// At the first write: `create=on-write`. Until then a missing store reads as empty.
+    /// At the first write: `create=on-write`. Until then a missing store reads as empty. A store that works
+    /// without a migration keeps its level.
     OnWrite,
     /// Never: `create=false`.
     Never,

@@ -121,8 +121,12 @@ impl Store {
 
     /// Like [`Store::refresh`], but also creates or migrates the store.
     pub(crate) async fn provide(&self, link: &Link) -> Result<usize> {
-        let found = self.inspect(link).await?;
-        self.adopt(link, schema::provide(link, found).await?).await
+        let mut found = self.inspect(link).await?;
+        // A migration affects the other clients, so a passing write starts one only if this release needs it.
+        if self.create != Create::OnWrite || found.level < RECOVERY_LEVEL {
+            found = schema::provide(link, found).await?;
+        }
+        self.adopt(link, found).await
     }
 
     /// Remembers the store that was found, and returns its level. Also writes this client's `history_revisions` to the store, so

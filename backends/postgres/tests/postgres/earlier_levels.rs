@@ -67,6 +67,8 @@ async fn level_5_works_and_its_migration_disturbs_no_holder_or_watch() {
     assert_eq!(run("SELECT @.kvdb_level(), count(*) FROM @.log WHERE revision < 0"), "5|1");
     let epoch = run("SELECT store FROM @.hello()");
 
+    write(&open(server(), &with!(config.clone(), create = Create::OnWrite)).await, "passing", "1").await;
+    assert_eq!(run("SELECT @.kvdb_level()"), "5");
     let migrating = handle(server(), &config, Options::new()).await;
     migrating.try_lock("free").await.unwrap().release().await.unwrap();
     assert_eq!(run("SELECT @.kvdb_level(), count(*) FROM @.log WHERE revision < 0"), "6|0");

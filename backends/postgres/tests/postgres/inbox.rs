@@ -172,6 +172,9 @@ async fn a_snapshot_and_a_mirror_have_the_waiting_rows() {
     let target = handle(&server().endpoints(), &owner()).await;
     kvdb_copy::Mirror::new(&setup.kv, &target).once().run().await.unwrap();
     assert_eq!(Queue::new(&target, "queues/mail").len().await.unwrap(), 601);
+
+    setup.sql("SELECT inbox.put('myapp', 'old', 'job')");
+    assert_eq!(kvdb_copy::Transfer::tree(&setup.kv, "old", "new").rename().await.unwrap().keys, 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -206,14 +209,15 @@ async fn a_schema_of_another_role_is_no_inbox() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs: postgres; run: gate"]
-async fn a_locked_row_blocks_no_write_of_the_store() {
+async fn a_locked_row_blocks_neither_the_store_nor_other_rows() {
     let setup = Setup::new().await;
     setup.sql("SELECT inbox.put('myapp', 'mail', 'job')");
     let mut operator = app(Postgres::OWNER.0, Postgres::OWNER.1).await;
     let open = operator.transaction().await.unwrap();
     open.batch_execute(&format!("UPDATE {}.jobs SET priority = 'high'", setup.inbox)).await.unwrap();
+    setup.sql("SELECT inbox.put('myapp', 'mail', 'other')");
     assert_eq!(setup.kv.snapshot(&[]).await.unwrap_err(), ErrorKind::Contention);
-    setup.kv.put("a", "1").await.unwrap();
+    assert_eq!(setup.kv.list("mail").await.unwrap()[0].value, "other");
     open.commit().await.unwrap();
     assert!(next(&Queue::new(&setup.kv, "mail")).await.id.starts_with("high-"));
 }

@@ -78,6 +78,7 @@ impl Del {
             require_domain(kv)?;
         }
         if self.tree || self.all {
+            kvdb::recipes::internal::empty_inbox(kv, key).await?;
             if !self.yes {
                 self.ask(kv, key, &describe(context.uri())).await?;
             }

@@ -214,3 +214,15 @@ fn a_worker_keeps_a_group_and_a_rate_within_their_limits() {
     }
     assert!(kvdb.run(&["queue", "install-inbox"]).err.contains("only a store in PostgreSQL"));
 }
+
+#[test]
+fn a_cancelled_command_frees_its_group_before_the_ttl() {
+    let kvdb = Kvdb::with_store();
+    let [first, _] = ["first", "second"].map(|value| kvdb.ok(&["queue", "put", "mail", value, "--group", "acme"]));
+    let script = "cat; echo; exec sleep 600";
+    let mut worker =
+        kvdb.start(&["queue", "work", "mail", "--per-group", "1", "--ttl", "1h", "--", "sh", "-c", script]);
+    assert_eq!(worker.line(), "first");
+    kvdb.ok(&["queue", "cancel", "mail", first.trim(), "--running"]);
+    assert_eq!(worker.line(), "second");
+}

@@ -114,7 +114,9 @@ impl Run {
 
     /// Takes the lock, and mirrors while it is held.
     async fn lock_and_mirror(&mut self) -> Result<()> {
-        empty_inbox(&self.route.from, &self.route.directory()).await?;
+        if self.settings.once {
+            empty_inbox(&self.route.from, &self.route.directory()).await?;
+        }
         if !self.settings.delete && !self.is_checked {
             self.refuse_empty_source().await?;
             self.is_checked = true;
@@ -123,9 +125,10 @@ impl Run {
         let copy_leases = Arc::clone(&self.copy_leases);
         let source = self.route.from.clone();
         let directory = self.route.directory();
+        let follows_inbox = !self.settings.once && source.engine().inbox().is_some();
         let done = tokio::select! {
             biased;
-            Err(error) = keep_inbox_empty(&source, &directory) => Err(error),
+            never = keep_inbox_empty(&source, &directory), if follows_inbox => never,
             error = copy_leases.maintain() => Err(error),
             done = self.mirror_while_locked(&lock) => done,
         };
@@ -393,10 +396,13 @@ fn can_continue(error: &Error) -> bool {
 }
 
 /// Moves the jobs that apps add in SQL into the source, even if no worker is running, so that the mirror copies them.
-async fn keep_inbox_empty(source: &Handle, directory: &str) -> Result<()> {
-    while source.engine().inbox().is_some() {
+async fn keep_inbox_empty(source: &Handle, directory: &str) -> ! {
+    loop {
         tokio::time::sleep(INBOX_INTERVAL).await;
-        empty_inbox(source, directory).await?;
+        // The other keys are copied regardless.
+        if let Err(error) = empty_inbox(source, directory).await {
+            tracing::warn!(target: "kvdb::notice", "the mirror lacks any jobs that wait in the source's inbox: {error}");
+            tokio::time::sleep(STEADY_TIME).await;
+        }
     }
-    Ok(())
 }

@@ -303,8 +303,8 @@ impl Once {
                 lock.release().await;
                 break;
             }
-            // After a reset, the record doesn't say which periods have run.
-            if turn.last.as_ref().is_none_or(|record| record.token != 0) {
+            // A record from a reset or from `run` doesn't say which periods have run.
+            if turn.last.as_ref().is_none_or(|record| record.next.is_some()) {
                 self.warn_of_missed_periods(timetable, number)?;
             }
             turn.next = Some(ends).filter(|ends| *ends != Duration::MAX);

@@ -139,7 +139,8 @@ async fn move_rows(queue: &Queue, inbox: DomainInbox<'_>, last: i64) -> Result<(
             let message = "another transaction keeps rows of the inbox locked; end it";
             return Err(Error::new(ErrorKind::Contention, message).with_key(queue.name.as_str()));
         }
-        if move_batch(queue, &rows).await?.is_err() {
+        // If one row is locked or invalid, the others go without it.
+        if conflicts > 1 || move_batch(queue, &rows).await?.is_err() {
             for row in &rows {
                 let Err(error) = move_batch(queue, std::slice::from_ref(row)).await? else { continue };
                 inbox.reject(row.id, error.message()).await?;

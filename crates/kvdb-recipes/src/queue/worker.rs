@@ -18,7 +18,6 @@ use super::outcome::{log_if_failed, report_start};
 use super::throttle::Throttle;
 use super::{Job, Queue, leases};
 use crate::decoding::reads_value;
-use crate::rate_limit::Turn;
 use crate::supervisor::{Ended, Failure, JobTimeout, OnFailure, Ownership, RetryDelay, Supervisor, Tenure, has_tenure};
 
 const MOST_WORKERS: usize = 65_536;
@@ -260,7 +259,8 @@ impl Queue {
         W: Future<Output = Result<(), E>>,
         E: Into<Failure>,
     {
-        let is_late = OptionFuture::from(job.turn.map(Turn::arrive)).await == Some(false);
+        let in_time = job.turn.map(|turn| supervisor.unless_stopped(turn.arrive()));
+        let is_late = OptionFuture::from(in_time).await.flatten() == Some(false);
         if is_late || supervisor.is_stopping() {
             let id = job.id.clone();
             log_if_failed(&job.give_back().await, "give_back", self, &id);

@@ -183,7 +183,7 @@ impl Desk {
             let written = self.ledger.write(kv, now, next).await;
             let has_won =
                 written.or_else(|error| if error == ErrorKind::Contention { Ok(false) } else { Err(error) })?;
-            self.round_trip = began.elapsed().clamp(self.round_trip * 7 / 8, HORIZON);
+            self.note_round_trip(began.elapsed());
             self.horizon = kv.engine().random().within(HORIZON / 2..HORIZON);
             let turn = |time: &Duration| began + time.saturating_sub(now);
             if !has_won {
@@ -201,6 +201,12 @@ impl Desk {
             }
         }
         Ok(self.lead())
+    }
+
+    /// Limits the effect of one slow write, because the estimate delays this handle's turns and all that follow them.
+    fn note_round_trip(&mut self, time: Duration) {
+        let most = (self.round_trip * 4).clamp(BATCH_SPAN, HORIZON);
+        self.round_trip = time.max((self.round_trip * 7 / 8).min(time * 4)).min(most);
     }
 
     fn demand(&self, now: Duration, lead: Duration) -> Demand {

@@ -1,5 +1,5 @@
-//! Reads and writes the key of a rate limit. Its value is JSON with two times in Unix microseconds: `at`, when it was written, and
-//! `next`, the next free time.
+//! Reads and writes the key of a rate limit. Its value is JSON with three numbers of microseconds: the Unix times `at`, when it was
+//! written, and `next`, the next free time, and the writer's `interval` between permits.
 //!
 //! If `at` lies in a reader's future, the writer's clock is ahead, and the reader adds the difference to its own clock from then
 //! on. All active replicas therefore agree on the time, and none waits for a wrong clock. A handle that has just begun instead
@@ -21,6 +21,7 @@ const CLOCK_TOLERANCE: Duration = Duration::from_secs(1);
 struct Stored {
     at: u64,
     next: u64,
+    interval: u64,
 }
 
 /// What a handle knows about the key. Its times are Unix times by [`Ledger::now`].
@@ -72,7 +73,11 @@ impl Ledger {
 
     /// Moves the next free time, and returns `true`. If another replica was faster, learns its time and returns `false`.
     pub(super) async fn write(&mut self, kv: &Handle, at: Duration, next: Duration) -> Result<bool> {
-        let stored = Stored { at: microseconds(at), next: microseconds(next).saturating_add(1) };
+        let stored = Stored {
+            at: microseconds(at),
+            next: microseconds(next).saturating_add(1),
+            interval: microseconds(self.pace.interval()),
+        };
         // A queue that has filled the store needs permits to drain.
         let write = with!(
             Txn::default(),
@@ -97,8 +102,11 @@ impl Ledger {
     fn learn(&mut self, kv: &Handle, pair: Option<&KvPair>) -> Result<()> {
         let stored: Stored = pair.map(KvPair::json).transpose().map_err(|_| self.not_a_limit())?.unwrap_or_default();
         let at = Duration::from_micros(stored.at);
-        // A replica with a slower rate may have written the key.
-        let next = Duration::from_micros(stored.next).min(at.saturating_add(self.pace.longest_lead()));
+        let mut next = Duration::from_micros(stored.next);
+        // After the rate was raised, nobody waits out the old interval.
+        if stored.interval > microseconds(self.pace.interval()) {
+            next = next.min(at.saturating_add(self.pace.longest_lead()));
+        }
         if at + CLOCK_TOLERANCE < self.at {
             self.offset = Duration::ZERO;
             self.at = Duration::ZERO;

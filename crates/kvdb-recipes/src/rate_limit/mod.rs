@@ -180,7 +180,7 @@ impl RateLimit {
         let Pace { permits, period, .. } = self.pace;
         if permits == 0 || period.is_zero() || self.pace.longest_lead() > LONGEST_LEAD {
             let message = format!(
-                "invalid rate of {permits} permits per {period:?}; both must be above zero, and the period below a century"
+                "invalid rate of {permits} permits per {period:?}; both must be above zero, and a burst must take less than a century"
             );
             return Err(Error::invalid(message).with_key(self.key.as_str()));
         }

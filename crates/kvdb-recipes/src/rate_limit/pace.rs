@@ -32,7 +32,7 @@ impl Pace {
     }
 
     /// Returns the time between two turns. With the grace added, not even a late permit can share a window with `permits` others.
-    fn interval(self) -> Duration {
+    pub(super) fn interval(self) -> Duration {
         let nanoseconds = self.period.saturating_add(self.grace()).as_nanos().div_ceil(self.permits.into());
         Duration::from_nanos_u128(nanoseconds)
     }

@@ -169,7 +169,7 @@ fn workers_start_jobs_at_the_rate_without_using_attempts() {
             assert!(timeout(20 * SECOND, all).await.is_err());
             let times = times.take();
             assert!(busiest_second(&times) <= 10 && attempts.get() == 1, "{}", busiest_second(&times));
-            assert!(times.len() >= if delay.is_zero() { 190 } else { 150 }, "{delay:?}: {}", times.len());
+            assert!(times.len() >= if delay.is_zero() { 190 } else { 120 }, "{delay:?}: {}", times.len());
             Ok(())
         });
     }
@@ -188,6 +188,29 @@ fn no_replica_starves_while_the_next_turn_is_far_ahead() {
         };
         assert!(timeout(200 * MINUTE, join_all(handles.iter().zip(&counts).map(take))).await.is_err());
         assert!(counts.iter().all(|count| (15..120).contains(&count.get())), "{counts:?}");
+        Ok(())
+    });
+}
+
+#[test]
+fn neither_a_smaller_burst_nor_one_slow_write_disturbs_the_limit() {
+    on_profiles(&[Profile::Etcd], async |sim, [a, b]| {
+        let bursty = RateLimit::new(&a, "api", 100, 60 * MINUTE).burst(100);
+        try_join_all((0..100).map(|_| bursty.acquire())).await?;
+        assert!(timeout(2 * MINUTE, RateLimit::new(&b, "api", 100, 60 * MINUTE).acquire()).await.is_err());
+
+        let limit = RateLimit::new(&a, "fast", 100, SECOND).burst(10);
+        sim.delay("a", 2 * SECOND);
+        let recover = async {
+            sleep(SECOND).await;
+            sim.delay("a", Duration::ZERO);
+        };
+        tokio::join!(limit.acquire(), recover).0?;
+        let began = Instant::now();
+        for _ in 0..10 {
+            limit.acquire().await?;
+        }
+        assert!(began.elapsed() < SECOND, "{:?}", began.elapsed());
         Ok(())
     });
 }

@@ -52,7 +52,11 @@ pub(super) fn states(names: &'static [&'static str]) -> impl TypedValueParser<Va
 }
 
 /// Returns the ids of all jobs in these states.
-pub(super) async fn ids_in(queue: &Queue, states: &[JobState]) -> Result<Vec<String>> {
+pub(super) async fn ids_in(kv: &Handle, name: &str, states: &[JobState]) -> Result<Vec<String>> {
+    if !states.is_empty() {
+        kvdb::recipes::internal::empty_inbox(kv, name).await?;
+    }
+    let queue = Queue::new(kv, name);
     let mut ids = Vec::new();
     for state in STATES.into_iter().filter(|state| states.contains(state)) {
         ids.extend(queue.jobs(state, usize::MAX).await?.into_iter().map(|job| job.id));

@@ -209,11 +209,11 @@ impl Queue {
                 jobs::change_each(kv, &name, &ids, jobs::retry, out).await
             }
             Action::Retry { jobs: Chosen { name, .. }, state } => {
-                let ids = jobs::ids_in(&recipes::Queue::new(kv, &name), &state).await?;
+                let ids = jobs::ids_in(kv, &name, &state).await?;
                 jobs::change_each(kv, &name, &ids, jobs::retry_unless_moved, out).await
             }
             Action::Cancel { name, mut ids, state, running, yes } => {
-                ids.extend(jobs::ids_in(&recipes::Queue::new(kv, &name), &state).await?);
+                ids.extend(jobs::ids_in(kv, &name, &state).await?);
                 if !state.is_empty() && !yes && !ids.is_empty() {
                     confirm(
                         &format!("cancel these jobs of `{}` ({})", key::shown(&name), ids.len()),

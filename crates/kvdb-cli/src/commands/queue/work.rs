@@ -213,9 +213,10 @@ impl Work {
                 }
             }
             Err(Failure::Store(lost)) => {
-                if command.was_cut_short && !job.is_cancelled() {
+                // A cancelled job keeps its group's slot until its lease ends.
+                if command.was_cut_short || job.is_cancelled() {
+                    *is_abandoning = !job.is_cancelled();
                     kvdb::recipes::internal::abandon(job);
-                    *is_abandoning = true;
                 }
                 Some(lost.to_string())
             }

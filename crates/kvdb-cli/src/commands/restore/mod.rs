@@ -113,6 +113,10 @@ impl Restore {
             context.missing_file = MissingFile::Create;
         }
         let kv = context.kv().await?;
+        if !self.dry_run {
+            // Otherwise, the jobs that were added in SQL after the snapshot would survive.
+            kvdb::recipes::internal::empty_inbox(kv, "").await?;
+        }
         let progress = ticking("keys");
         let restore = self.recipe(kv, dump, &progress)?;
         let destination = Destination::of(context, kv)?;

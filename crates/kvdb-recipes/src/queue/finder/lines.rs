@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use kvdb_core::for_recipes::Generator;
+use kvdb_core::for_recipes::{Generator, stable_hash};
 use kvdb_core::{KvdbExt as _, Result};
 use tokio::time::Instant;
 
@@ -32,7 +32,7 @@ pub(super) struct LineSearch {
     lines: BTreeMap<Line, Vec<String>>,
     /// How many markers may be listed now. If there are many lines, most searches use those that they know.
     read_budget: usize,
-    /// The last [`FoundJobs::claims_hash`], and when a watch has seen those claims.
+    /// A hash of the last claims and slots, and when a watch has seen them.
     claims_hash: u64,
     watch_catches_up: Option<Instant>,
     is_blocking: bool,
@@ -41,6 +41,8 @@ pub(super) struct LineSearch {
 /// The slots that are taken, or that a search has given to its candidates.
 struct Slots<'a> {
     limit: u32,
+    /// A hash of the slots that were listed.
+    hash: u64,
     by_group: HashMap<String, HashSet<u32>>,
     random: &'a Generator,
 }
@@ -54,7 +56,8 @@ impl<'a> Slots<'a> {
         for slot in taken.iter().filter_map(|key| layout.slot_of(key)).filter(|slot| slot.number() < limit) {
             by_group.entry(slot.group().to_owned()).or_default().insert(slot.number());
         }
-        Ok(Self { limit, by_group, random: queue.kv.engine().random() })
+        let hash = taken.iter().fold(0, |hash, key| hash ^ stable_hash(key.as_bytes()));
+        Ok(Self { limit, hash, by_group, random: queue.kv.engine().random() })
     }
 
     fn is_full(&self, group: &str) -> bool {
@@ -117,7 +120,9 @@ impl LineSearch {
             if lists_markers { self.list_markers(queue).await } else { Ok(()) }
         })?;
         found.hints.has_claims |= !slots.by_group.is_empty();
-        if std::mem::replace(&mut self.claims_hash, found.claims_hash) != found.claims_hash {
+        // The slots were listed after the claims.
+        let claims_hash = found.claims_hash ^ slots.hash;
+        if std::mem::replace(&mut self.claims_hash, claims_hash) != claims_hash && queue.shared.finder.caches_ids() {
             self.watch_catches_up = Some(Instant::now() + WATCH_LAG);
         }
         let lag =

@@ -361,7 +361,9 @@ impl Job {
     /// If the outcome is unknown, either both the removal and the writes took effect, or neither did. After any error,
     /// the job is retried unless they took effect.
     pub async fn finish_with(self, results: impl IntoIterator<Item = TxnOp>) -> Result<()> {
-        self.remove(None, results.into_iter().collect()).await.map(|()| self.keep_lease())
+        let removed = self.remove(None, results.into_iter().collect()).await;
+        self.keep_lease();
+        removed
     }
 
     /// Removes the job, and stores `result` in its record for [`Queue::wait`] and [`Queue::job`].
@@ -371,7 +373,9 @@ impl Job {
     /// # Errors
     /// Returns the same errors as [`Job::finish_with`].
     pub async fn finish_with_result(self, result: impl IntoValue + Send) -> Result<()> {
-        self.remove(Some(result.into_value()), Vec::new()).await.map(|()| self.keep_lease())
+        let removed = self.remove(Some(result.into_value()), Vec::new()).await;
+        self.keep_lease();
+        removed
     }
 
     /// Like [`Job::finish_with_result`], but serializes the result as JSON.
@@ -419,7 +423,9 @@ impl Job {
     /// [common errors](kvdb_core::Kvdb#errors). After any error, the next worker that claims the job uses its own `tries`
     /// setting to decide whether to try it again.
     pub async fn fail_with(self, reason: &str) -> Result<bool> {
-        self.fail_attempt(reason).await.inspect(|_| self.keep_lease())
+        let is_dead = self.fail_attempt(reason).await;
+        self.keep_lease();
+        is_dead
     }
 
     /// Makes the job available to another worker immediately, without counting this attempt.

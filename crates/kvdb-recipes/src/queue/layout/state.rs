@@ -100,7 +100,7 @@ pub(in crate::queue) struct JobKeys {
     parked: Option<KvPair>,
     blocked: Option<KvPair>,
     pub(in crate::queue) why: Option<KvPair>,
-    finished: Option<KvPair>,
+    pub(super) finished: Option<KvPair>,
     cancelled: Option<KvPair>,
     pub(in crate::queue) key_entry: Option<KvPair>,
 }

@@ -238,6 +238,8 @@ impl Layout<'_> {
         let record = Record { at: now, attempts: job.attempts(), result: None };
         then.extend(self.record(Directory::Cancelled, &job.id, &record));
         then.extend(job.parked_keys().map(txn::delete));
+        // An import can bring back a job that has finished.
+        then.extend(job.finished.iter().map(|finished| txn::delete(&finished.key)));
         then.extend(job.why.iter().filter(|_| job.dead.is_none()).map(|why| txn::delete(&why.key)));
         with!(transition(), when = job.unchanged(self), then)
     }
