@@ -219,5 +219,6 @@ async fn a_locked_row_blocks_neither_the_store_nor_other_rows() {
     assert_eq!(setup.kv.snapshot(&[]).await.unwrap_err(), ErrorKind::Contention);
     assert_eq!(setup.kv.list("mail").await.unwrap()[0].value, "other");
     open.commit().await.unwrap();
+    assert_eq!(setup.kv.snapshot(&[]).await.unwrap().count("mail").await.unwrap(), 2);
     assert!(next(&Queue::new(&setup.kv, "mail")).await.id.starts_with("high-"));
 }

@@ -74,7 +74,8 @@ impl Rate {
         let parse = || {
             let (jobs, period) = text.split_once('/')?;
             // The period may be a bare unit, as in `100/s`.
-            let period = arguments::duration(period).or_else(|_| arguments::duration(&format!("1{period}"))).ok()?;
+            let count = if period.starts_with(char::is_alphabetic) { "1" } else { "" };
+            let period = arguments::duration(&format!("{count}{period}")).ok()?;
             (!period.is_zero()).then_some(Self { jobs: jobs.trim().parse().ok()?, period })
         };
         parse().ok_or("expected a number of jobs and a period that are above zero, such as 100/1m or 5/s")
