@@ -82,8 +82,9 @@ LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT SET lock_timeout = '1
 $$;
 
 -- Locks rows, and returns `alone` if all of them are still waiting. A client passes that on to the store's `write`, which
--- therefore runs only then, and never waits for a row while it keeps other writers out.
-CREATE OR REPLACE FUNCTION hold_rows(ids bigint[], alone bool) RETURNS SETOF bool
+-- therefore runs only then, and never waits for a row while it keeps other writers out. With the default estimate of
+-- 1,000 rows, the server would compile each such statement, which takes 30 ms.
+CREATE OR REPLACE FUNCTION hold_rows(ids bigint[], alone bool) RETURNS SETOF bool ROWS 1
 LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT SET lock_timeout = '200ms' SET enable_seqscan = off AS $$
 DECLARE
     held bigint;
