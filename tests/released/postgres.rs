@@ -23,7 +23,9 @@ fn restored(name: &str) -> Postgres {
 
 pub(crate) fn opens_whole(name: &str) {
     let server = restored(name);
-    store(&server, "").assert_whole(name);
+    // The CLI's writes migrate only the levels below.
+    let is_at_level_5 = server.psql(0, "postgres", "SELECT kvdb.kvdb_level()").is_ok_and(|level| level == "5");
+    store(&server, if is_at_level_5 { "&create=true" } else { "" }).assert_whole(name);
     assert_eq!(server.psql(0, "postgres", "SELECT kvdb.kvdb_level(), version FROM kvdb.hello()").unwrap(), "6|1");
 }
 

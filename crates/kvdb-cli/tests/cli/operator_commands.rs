@@ -52,6 +52,7 @@ fn a_failed_job_keeps_its_delay_when_its_worker_ends() {
     let expected = json!({
         "name": "mail", "waiting": 0, "claimed": 1, "dead": 0, "retrying": 1, "scheduled": 0,
         "oldest_due": null, "oldest_age_ms": null, "running": 0, "paused": false,
+        "blocked": 0, "in_inbox": 0, "rejected": 0,
     });
     assert_eq!(stats, expected);
     let table = kvdb.ok(&["queue", "stats"]);

@@ -11,6 +11,7 @@ use futures_util::{FutureExt as _, StreamExt as _};
 use kvdb_core::backend::{Backoff, InboxCount, InboxRow};
 use kvdb_core::for_recipes::{DomainInbox, EmptyInbox, is_too_large, sleep, with};
 use kvdb_core::{Error, ErrorKind, Handle, Kvdb as _, KvdbExt as _, LockOptions, Result, Txn, txn};
+use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::waiter::worker_lock;
@@ -18,6 +19,9 @@ use super::{NewJob, Priority, Queue};
 use crate::supervisor::is_interruption;
 
 const PAUSE_AFTER_REFUSAL: Duration = Duration::from_secs(10);
+
+/// For how long rows are moved one by one. Each locked row takes a part of a second.
+const SINGLE_MOVES: Duration = Duration::from_secs(3);
 
 /// How many attempts in a row may fail to move the oldest row.
 const MOST_CONFLICTS: u32 = 16;
@@ -60,9 +64,15 @@ pub(super) async fn counts(kv: &Handle, directory: &str) -> Result<Vec<InboxCoun
 pub(crate) async fn empty(kv: &Handle, directory: &str) -> Result<()> {
     let Some(inbox) = kv.engine().inbox() else { return Ok(()) };
     let waiting = Vec::from_iter(inbox.counts(directory).await?.into_iter().filter(|count| count.waiting > 0));
+    let mut moved = Ok(());
     for count in &waiting {
-        move_rows(&Queue::new(kv, &count.queue), inbox, count.last_row).await?;
+        match move_rows(&Queue::new(kv, &count.queue), inbox, count.last_row).await {
+            // A locked row must not hold up the other queues.
+            Err(error) if error == ErrorKind::Contention => moved = Err(error),
+            result => result?,
+        }
     }
+    moved?;
     // A worker may have moved some of them, and counting waits until its jobs are visible.
     if waiting.is_empty() { Ok(()) } else { inbox.counts(directory).await.map(drop) }
 }
@@ -140,8 +150,12 @@ async fn move_rows(queue: &Queue, inbox: DomainInbox<'_>, last: i64) -> Result<(
             return Err(Error::new(ErrorKind::Contention, message).with_key(queue.name.as_str()));
         }
         // If one row is locked or invalid, the others go without it.
-        if conflicts > 1 || move_batch(queue, &rows).await?.is_err() {
+        if conflicts == 2 || move_batch(queue, &rows).await?.is_err() {
+            let began = Instant::now();
             for row in &rows {
+                if began.elapsed() > SINGLE_MOVES {
+                    break;
+                }
                 let Err(error) = move_batch(queue, std::slice::from_ref(row)).await? else { continue };
                 inbox.reject(row.id, error.message()).await?;
                 tracing::warn!(event = "job_rejected", queue = queue.name, row = row.id, %error, "a row of the inbox cannot become a job");

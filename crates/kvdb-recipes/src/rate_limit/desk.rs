@@ -183,7 +183,7 @@ impl Desk {
             let written = self.ledger.write(kv, now, next).await;
             let has_won =
                 written.or_else(|error| if error == ErrorKind::Contention { Ok(false) } else { Err(error) })?;
-            self.note_round_trip(began.elapsed());
+            self.note_round_trip(began.elapsed(), has_won);
             self.horizon = kv.engine().random().within(HORIZON / 2..HORIZON);
             let turn = |time: &Duration| began + time.saturating_sub(now);
             if !has_won {
@@ -204,9 +204,11 @@ impl Desk {
     }
 
     /// Limits the effect of one slow write, because the estimate delays this handle's turns and all that follow them.
-    fn note_round_trip(&mut self, time: Duration) {
+    fn note_round_trip(&mut self, time: Duration, has_won: bool) {
+        // A lost write can be much faster, because it needs no disk.
+        let least = (self.round_trip * 7 / 8).min(if has_won { time * 4 } else { HORIZON });
         let most = (self.round_trip * 4).clamp(BATCH_SPAN, HORIZON);
-        self.round_trip = time.max((self.round_trip * 7 / 8).min(time * 4)).min(most);
+        self.round_trip = time.max(least).min(most);
     }
 
     fn demand(&self, now: Duration, lead: Duration) -> Demand {

@@ -53,7 +53,7 @@ pub(super) fn states(names: &'static [&'static str]) -> impl TypedValueParser<Va
 
 /// Returns the ids of all jobs in these states.
 pub(super) async fn ids_in(kv: &Handle, name: &str, states: &[JobState]) -> Result<Vec<String>> {
-    if !states.is_empty() {
+    if states.iter().any(|state| matches!(state, JobState::Waiting | JobState::Scheduled)) {
         kvdb::recipes::internal::empty_inbox(kv, name).await?;
     }
     let queue = Queue::new(kv, name);

@@ -113,12 +113,14 @@ impl Restore {
             context.missing_file = MissingFile::Create;
         }
         let kv = context.kv().await?;
-        if !self.dry_run {
-            // Otherwise, the jobs that were added in SQL after the snapshot would survive.
-            kvdb::recipes::internal::empty_inbox(kv, "").await?;
-        }
         let progress = ticking("keys");
         let restore = self.recipe(kv, dump, &progress)?;
+        // Otherwise, the jobs that were added in SQL after the snapshot would survive.
+        let whole = (self.prefix.is_empty() && self.key.is_empty()).then_some("");
+        let directories = Vec::from_iter(self.prefix.iter().map(String::as_str).chain(whole).filter(|_| !self.dry_run));
+        for directory in directories {
+            kvdb::recipes::internal::empty_inbox(kv, directory).await?;
+        }
         let destination = Destination::of(context, kv)?;
         let mut plan = restore.preview().await?;
         if is_confirmed {

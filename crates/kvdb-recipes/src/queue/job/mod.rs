@@ -437,7 +437,10 @@ impl Job {
     /// worker receives the job once the store is back. See also the [common errors](kvdb_core::Kvdb#errors).
     #[doc(alias = "requeue")]
     pub async fn give_back(self) -> Result<()> {
-        self.unclaim().await?;
+        if let Err(error) = self.unclaim().await {
+            self.keep_lease();
+            return Err(error);
+        }
         self.lease.kept.close().await
     }
 
