@@ -123,8 +123,8 @@ fn a_refusal_tells_when_to_return_and_seldom_costs_a_request() {
         meter.read();
         let mut wait = Duration::ZERO;
         for _ in 0..1000 {
-            let Permit::RetryAfter(told) = limit.try_acquire().await? else { panic!("a second permit") };
-            wait = told;
+            let Permit::RetryAfter(left) = limit.try_acquire().await? else { panic!("a second permit") };
+            wait = left;
         }
         assert!(meter.read().requests() <= 1 && wait <= 3 * SECOND, "{wait:?}");
         sleep(wait).await;
