@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { request } from "node:http";
+import { setTimeout } from "node:timers/promises";
 import { answer, browser, button, go, hold, screenshot, sees, withStore } from "./steps.js";
 
 /** Returns the status of a request that no browser would send. */
@@ -370,6 +371,19 @@ withStore("an update during a click on Next keeps the second page", async (store
   await page.mouse.up();
   await page.waitForTimeout(1000);
   await sees(page, "51 to 61 of 61");
+});
+
+withStore("a view first appears with its note about writing, however late the server describes itself", async (store) => {
+  await store.startEtcd();
+  await store.holdEtcdLocks(1);
+  const page = await store.open(browser, `${await store.serve()}#locks`);
+  await page.route("**/api/store?*", async (route) => {
+    await setTimeout(1000);
+    await route.continue();
+  });
+  await page.reload();
+  await page.locator("#locks table").waitFor();
+  assert.match(await page.locator("#locks").textContent(), /This page is read-only/);
 });
 
 withStore("a set of shards is one card, which opens to show its shards", async (store) => {

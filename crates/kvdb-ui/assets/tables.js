@@ -2,12 +2,14 @@
 
 import { alertFailure, button, byId, dim, duration, element, endOfClick, oneAtATime, patch, problem, readOnly, visible } from "./common.js";
 
-/** Undefined until the server has described itself. */
 let isWritable;
+/** Views wait for the server's description, or the next update would add buttons and notes, and move the rest. */
+const described = Promise.withResolvers();
 
 /** @param {{ writable: boolean }} store */
 export function start(store) {
   isWritable = store.writable;
+  described.resolve();
 }
 
 /**
@@ -66,7 +68,7 @@ export const view = (id, content, onDrawn) =>
   oneAtATime(async () => {
     if (byId(`view-${id}`).hidden) return;
     if (!byId(id).firstChild) patch(byId(id), dim("Loading…"));
-    const fresh = await content().catch((error) => problem(error.message));
+    const fresh = await described.promise.then(content).catch((error) => problem(error.message));
     await endOfClick(byId(id));
     try {
       patch(byId(id), typeof fresh === "function" ? fresh() : fresh);
@@ -95,4 +97,4 @@ export function action(label, properties, { question, write, refresh }) {
  * Explains why a page that only reads has no buttons for a task.
  * @param {string} task
  */
-export const missingActions = (task) => isWritable === false && readOnly(task);
+export const missingActions = (task) => !isWritable && readOnly(task);
