@@ -74,7 +74,7 @@ fn a_server_without_a_domain_is_erased_only_on_request() {
     kvdb.ok(&["put", "b", "1"]);
     assert!(kvdb.fails(2, &["--store", &unset, "del", "--all", "--yes"]).contains("--whole-store"));
     assert!(kvdb.fails(2, &["mirror", "redb:kvdb.redb", &unset, "--once", "--delete"]).contains("--whole-store"));
-    for line in [r#"del "" --prefix"#, r#"del "" "\xff""#, "del / --from-key", "del 0 z", r#"del "\x00" --from-key"#] {
+    for line in [r#"del "\x00" "\xff""#, "del / --from-key", "del 0 z", r#"del "\x00" --from-key"#] {
         let ran = kvdb.run_with(&["--store", &unset, "txn"], format!("\n{line}").as_bytes());
         assert!(ran.err.contains("--whole-store"), "{line}: {ran:?}");
     }

@@ -88,3 +88,16 @@ fn a_flag_of_etcdctl_is_not_taken_for_a_key_or_a_value() {
         assert_eq!(kvdb.ok(&["get", "k"]).trim(), value);
     }
 }
+
+#[test]
+fn whole_store_does_not_allow_deleting_from_an_empty_key() {
+    let kvdb = Kvdb::new();
+    let store = "redb:kvdb.redb?domain=app";
+    kvdb.ok(&["--store", store, "put", "a", "1"]);
+    let run = |line: &str| kvdb.run_with(&["--store", store, "txn", "--whole-store"], format!("\n{line}\n").as_bytes());
+    for line in [r#"del "" --prefix"#, r#"del "" --from-key"#, r#"del "" z"#] {
+        let ran = run(line);
+        assert!(ran.code == 2 && ran.err.contains("empty key"), "{line}: {ran:?}");
+    }
+    assert_eq!(run(r#"del "\x00" --from-key"#).out, "SUCCESS\n\n1\n");
+}

@@ -47,7 +47,7 @@ Prints SUCCESS or FAILURE for the part that ran, then each result: OK, a key and
 pub(crate) struct Txn {
     #[command(flatten)]
     fenced: Fenced,
-    /// Allow `del` with an empty key, and deleting all keys of a server without a domain
+    /// Allow deleting all keys of a server without a domain
     #[arg(long)]
     whole_store: bool,
 }
@@ -62,12 +62,12 @@ impl Txn {
         // Read the input before opening the store, so that a file store is not locked while the user types.
         let mut txn = if std::io::stdin().is_terminal() { ask() } else { read() }?;
         txn.fence = fence;
-        if !self.whole_store && txn.then.iter().chain(&txn.otherwise).any(deletes_from_empty_key) {
-            let message =
-                "`del` has an empty key, which selects the whole domain; name the keys, or allow it with --whole-store";
+        if txn.then.iter().chain(&txn.otherwise).any(deletes_from_empty_key) {
+            let message = r#"`del` has an empty key, as after an unset variable; name the keys, or select all with `del "\x00" --from-key`"#;
             return Err(Failure::Usage(message.to_owned()));
         }
-        let (then, otherwise) = (txn.then.clone(), txn.otherwise.clone());
+        let then = txn.then.clone();
+        let otherwise = txn.otherwise.clone();
         let kv = context.kv().await?;
         if !self.whole_store && then.iter().chain(&otherwise).any(deletes_everything) {
             require_domain(kv)?;
