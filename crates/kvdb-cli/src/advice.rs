@@ -4,9 +4,6 @@ use kvdb::Refusal;
 
 use crate::key;
 
-const COMPARE: &str =
-    "check with --dry-run which keys a comparison would delete, then run the mirror once with --compare";
-
 /// Returns the next step, or `None` if the library's own advice has to do.
 pub(crate) fn for_refusal(refusal: &Refusal) -> Option<String> {
     let advice = match refusal {
@@ -31,7 +28,9 @@ pub(crate) fn for_refusal(refusal: &Refusal) -> Option<String> {
         Refusal::NoDomain => "name the domain, or allow this with --whole-store",
         Refusal::MeantKey(key) => return Some(format!("did you mean --key {}?", argument(key))),
         Refusal::MeantDirectory(directory) => return Some(format!("did you mean --prefix {}?", argument(directory))),
-        Refusal::NeedsComparison => COMPARE,
+        Refusal::NeedsComparison => {
+            "check with --dry-run which keys a comparison would delete, then run the mirror once with --compare"
+        }
         Refusal::SourceLostData => {
             "then restore the source, or check the keys with --dry-run and run the mirror once with --delete"
         }

@@ -35,26 +35,20 @@ async fn refusal(restore: &Restore, name: &str, lacks: &str) -> Error {
         return Error::new(ErrorKind::NotFound, message).with_key(name);
     }
     let error = Error::new(ErrorKind::NotFound, format!("neither the snapshot nor the store {lacks}")).with_key(name);
-    match meant(restore, name).await {
-        Some(Meant::Key(key)) => {
-            let advice = format!("did you mean `key({})`?", escape(&key));
-            error.refused(Refusal::MeantKey(key), &advice)
-        }
-        Some(Meant::Directory(directory)) => {
-            let advice = format!("did you mean `directory({})`?", escape(&directory));
-            error.refused(Refusal::MeantDirectory(directory), &advice)
-        }
-        None => error.with_advice("check its spelling, and leave out the domain"),
+    let Some(meant) = closest_name(restore, name).await else {
+        return error.with_advice("check its spelling, and leave out the domain");
+    };
+    if let Some(directory) = meant.strip_suffix('/') {
+        let advice = format!("did you mean `directory({})`?", escape(directory));
+        return error.refused(Refusal::MeantDirectory(directory.to_owned()), &advice);
     }
+    let advice = format!("did you mean `key({})`?", escape(&meant));
+    error.refused(Refusal::MeantKey(meant), &advice)
 }
 
-enum Meant {
-    Key(String),
-    Directory(String),
-}
-
-/// Returns the key or directory whose name is closest to `name`, apart from the slashes at their ends and the domain.
-async fn meant(restore: &Restore, name: &str) -> Option<Meant> {
+/// Returns the key or directory whose name is closest to `name`, apart from the slashes at their ends and the domain. A directory
+/// ends with a slash.
+async fn closest_name(restore: &Restore, name: &str) -> Option<String> {
     let kv = &restore.kv;
     let typed = name.trim_matches('/');
     // The store has keys that the dump lacks, but reading all of their names would take too long.
@@ -75,8 +69,5 @@ async fn meant(restore: &Restore, name: &str) -> Option<Meant> {
         candidate => Some(strsim::osa_distance(candidate, typed)).filter(|edits| *edits <= most_edits),
     };
     let (_, closest) = candidates.into_iter().filter_map(|candidate| Some((distance(candidate)?, candidate))).min()?;
-    Some(match closest.strip_suffix('/') {
-        Some(directory) => Meant::Directory(directory.to_owned()),
-        None => Meant::Key(closest.to_owned()),
-    })
+    Some(closest.to_owned())
 }
