@@ -20,7 +20,7 @@ use crate::supervisor::is_interruption;
 
 const PAUSE_AFTER_REFUSAL: Duration = Duration::from_secs(10);
 
-/// For how long rows are moved one by one. Each locked row takes a part of a second.
+/// For how long the rows behind the same oldest row are moved one by one. Each locked row takes a part of a second.
 const SINGLE_MOVES: Duration = Duration::from_secs(3);
 
 /// How many attempts in a row may fail to move the oldest row.
@@ -135,6 +135,7 @@ async fn move_while_locked(
 async fn move_rows(queue: &Queue, inbox: DomainInbox<'_>, last: i64) -> Result<()> {
     let mut conflicts = 0;
     let mut oldest = None;
+    let mut single_moves_began = None;
     loop {
         let rows = inbox.rows(&queue.name).await?;
         let Some(first) = rows.first().filter(|row| row.id <= last) else { return Ok(()) };
@@ -144,21 +145,28 @@ async fn move_rows(queue: &Queue, inbox: DomainInbox<'_>, last: i64) -> Result<(
                 "a handle whose wrappers change stored values cannot move jobs from the inbox; add them with `put`";
             return Err(Error::new(ErrorKind::InvalidConfig, message).with_key(queue.name.as_str()));
         }
-        conflicts = if oldest.replace(first.id) == Some(first.id) { conflicts + 1 } else { 0 };
+        if oldest.replace(first.id) == Some(first.id) {
+            conflicts += 1;
+        } else {
+            conflicts = 0;
+            single_moves_began = None;
+        }
         if conflicts > MOST_CONFLICTS {
             let message = "another transaction keeps rows of the inbox locked; end it";
             return Err(Error::new(ErrorKind::Contention, message).with_key(queue.name.as_str()));
         }
         // If one row is locked or invalid, the others go without it.
-        if conflicts == 2 || move_batch(queue, &rows).await?.is_err() {
-            let began = Instant::now();
+        if conflicts > 1 || move_batch(queue, &rows).await?.is_err() {
+            let began = *single_moves_began.get_or_insert_with(Instant::now);
             for row in &rows {
+                if let Err(error) = move_batch(queue, std::slice::from_ref(row)).await? {
+                    inbox.reject(row.id, error.message()).await?;
+                    tracing::warn!(event = "job_rejected", queue = queue.name, row = row.id, %error, "a row of the inbox cannot become a job");
+                }
+                // This comes last, so that the oldest row is always tried.
                 if began.elapsed() > SINGLE_MOVES {
                     break;
                 }
-                let Err(error) = move_batch(queue, std::slice::from_ref(row)).await? else { continue };
-                inbox.reject(row.id, error.message()).await?;
-                tracing::warn!(event = "job_rejected", queue = queue.name, row = row.id, %error, "a row of the inbox cannot become a job");
             }
         }
     }
