@@ -94,6 +94,15 @@ struct Plan {
     lowest: Priority,
 }
 
+/// A job with its position among the jobs of its priority.
+struct RankedJob {
+    /// The jobs from lines are counted separately from the others.
+    rank: usize,
+    /// Breaks the tie between a job from a line and another job of the same rank.
+    goes_second: bool,
+    job: Candidate,
+}
+
 impl LineSearch {
     /// Returns how many jobs to look at, if the worker wants this many.
     pub(super) fn widened(&self, wanted: usize) -> usize {
@@ -140,7 +149,8 @@ impl LineSearch {
         found.hints.must_search_again = self.is_blocking;
 
         let lines_go_first = queue.kv.engine().random().within(0..2) == 0;
-        let mut ranked = Vec::from_iter(free.into_iter().enumerate().map(|(rank, job)| (rank, lines_go_first, job)));
+        let rank_free = |(rank, job)| RankedJob { rank, goes_second: lines_go_first, job };
+        let mut ranked = Vec::from_iter(free.into_iter().enumerate().map(rank_free));
         let count = open.len();
         for (index, (OpenLine { line, has_spare_slot, cache, .. }, jobs)) in open.into_iter().zip(firsts).enumerate() {
             if has_spare_slot && jobs.last().is_some_and(|job| !job.ends_its_line) {
@@ -152,12 +162,13 @@ impl LineSearch {
                 Some(cache) => self.lines.insert(line, cache),
                 None => self.lines.remove(&line),
             };
-            ranked
-                .extend(jobs.into_iter().enumerate().map(|(round, job)| (round * count + index, !lines_go_first, job)));
+            for (round, job) in jobs.into_iter().enumerate() {
+                ranked.push(RankedJob { rank: round * count + index, goes_second: !lines_go_first, job });
+            }
         }
-        ranked.retain(|(_, _, job)| job.priority() >= lowest);
-        ranked.sort_by_key(|(rank, goes_second, job)| (Reverse(job.priority()), *rank, *goes_second));
-        found.candidates = ranked.into_iter().map(|(_, _, job)| job).collect();
+        ranked.retain(|ranked| ranked.job.priority() >= lowest);
+        ranked.sort_by_key(|ranked| (Reverse(ranked.job.priority()), ranked.rank, ranked.goes_second));
+        found.candidates = ranked.into_iter().map(|ranked| ranked.job).collect();
         if !lists_markers && found.candidates.len() <= found.left_to_others {
             self.read_budget = usize::MAX;
             found.hints.must_search_again = true;
