@@ -400,13 +400,14 @@ impl Queue {
     ///
     /// # Errors
     /// Fails only on errors that waiting cannot resolve, such as `PermissionDenied` and `Closed`. Returns `Unsupported`
-    /// if the store lacks `LEASES`.
+    /// if the store lacks `LEASES`, and `InvalidArgument` if the [rate limit](Self::rate_limit) is invalid.
     ///
     /// # Cancel safety
     /// Dropping the future leaves no job claimed. If the future was claiming a job, kvdb returns the job to the queue
     /// in the background. This does not count as an attempt unless the process exits or closes the handle first.
     #[doc(alias("pop", "dequeue"))]
     pub async fn next(&self) -> Result<Job> {
+        self.check_rate_limit()?;
         outcome::report_start(self);
         let mut backoff = Backoff::new();
         loop {

@@ -29,12 +29,6 @@ pub(super) struct Throttle {
     notice: Arc<Mutex<Duration>>,
 }
 
-impl Throttle {
-    pub(super) fn check(&self) -> Result<()> {
-        self.limit.check()
-    }
-}
-
 impl Queue {
     /// Makes this worker take a permit from `limit` for each job that it starts.
     ///
@@ -58,6 +52,11 @@ impl Queue {
     pub fn rate_limit(mut self, limit: &RateLimit) -> Self {
         self.throttle = Some(Throttle { limit: limit.clone(), notice: Arc::new(Mutex::new(FIRST_NOTICE)) });
         self
+    }
+
+    pub(super) fn check_rate_limit(&self) -> Result<()> {
+        let Some(throttle) = &self.throttle else { return Ok(()) };
+        throttle.limit.check()
     }
 }
 

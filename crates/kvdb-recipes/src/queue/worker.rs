@@ -15,7 +15,6 @@ use super::claim::retry;
 use super::dispatcher::{Dispatcher, SlotEnd};
 use super::layout::group_name;
 use super::outcome::{log_if_failed, report_start};
-use super::throttle::Throttle;
 use super::{Job, Queue, leases};
 use crate::decoding::reads_value;
 use crate::supervisor::{Ended, Failure, JobTimeout, OnFailure, Ownership, RetryDelay, Supervisor, Tenure, has_tenure};
@@ -219,7 +218,7 @@ impl Queue {
             return Err(Error::invalid(message).with_key(self.name.as_str()));
         }
         self.job_timeout.check(&self.name)?;
-        self.throttle.iter().try_for_each(Throttle::check)?;
+        self.check_rate_limit()?;
         let sample_claim = self.layout().sample_claim();
         self.kv.engine().check_leased(&sample_claim, &Bytes::new(), self.ttl)?;
         report_start(self);

@@ -103,9 +103,10 @@ impl Ledger {
         let stored: Stored = pair.map(KvPair::json).transpose().map_err(|_| self.not_a_limit())?.unwrap_or_default();
         let at = Duration::from_micros(stored.at);
         let mut next = Duration::from_micros(stored.next);
-        // After the rate was raised, nobody waits out the old interval.
+        // After the rate was raised, the new interval follows the last turn. No turn lies beyond the horizon, even after a burst.
         if stored.interval > microseconds(self.pace.interval()) {
-            next = next.min(at.saturating_add(self.pace.longest_lead()));
+            let last_turn = next.saturating_sub(Duration::from_micros(stored.interval));
+            next = last_turn.saturating_add(self.pace.interval()).min(at.saturating_add(self.pace.longest_lead()));
         }
         if at + CLOCK_TOLERANCE < self.at {
             self.offset = Duration::ZERO;

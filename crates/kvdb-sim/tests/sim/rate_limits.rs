@@ -214,3 +214,23 @@ fn neither_a_smaller_burst_nor_one_slow_write_disturbs_the_limit() {
         Ok(())
     });
 }
+
+#[test]
+fn a_raised_rate_applies_from_the_last_permit() {
+    on_profiles(&[Profile::Etcd], async |_, [a, b]| {
+        RateLimit::new(&a, "api", 1, 60 * MINUTE).acquire().await?;
+        let began = Instant::now();
+        RateLimit::new(&b, "api", 1, SECOND).acquire().await?;
+        assert!((SECOND / 2..2 * SECOND).contains(&began.elapsed()), "{:?}", began.elapsed());
+        Ok(())
+    });
+}
+
+#[test]
+fn next_rejects_an_invalid_rate_although_no_job_is_waiting() {
+    on_profiles(&[Profile::Etcd], async |_, [kv, _]| {
+        let queue = Queue::new(&kv, "mail").rate_limit(&RateLimit::new(&kv, "api", 0, SECOND));
+        assert_eq!(timeout(SECOND, queue.next()).await.unwrap().unwrap_err(), ErrorKind::InvalidArgument);
+        Ok(())
+    });
+}
