@@ -106,10 +106,11 @@ impl Transfer {
         self
     }
 
-    /// Copies the keys.
+    /// Copies the keys. Jobs that were added in SQL to a queue in the source directory first become keys there, even if the copy
+    /// then fails.
     ///
     /// # Errors
-    /// Before writing anything, this method checks for the following errors:
+    /// Before it copies any key, this method checks for the following errors:
     ///
     /// - `NotFound`: The source has no keys.
     /// - `AlreadyExists`: A target key exists, and neither [`Transfer::overwrite`] nor [`Transfer::resume`] allows it.

@@ -88,6 +88,8 @@ impl Queue {
     /// [`run_until`](Self::run_until) drops its handler, and [`Job::lost`](super::Job::lost) resolves. Whatever the
     /// handler has already done outside the store stays done.
     ///
+    /// If you restore the queue before the worker has noticed, the handler can keep running, although its fence fails.
+    ///
     /// Returns `false` if the job has already ended.
     ///
     /// # Errors
