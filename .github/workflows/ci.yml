@@ -23,7 +23,7 @@ jobs:
           ${{ fromJSON((github.event_name == 'push' || github.event_name == 'pull_request') && '[".ci/run"]' ||
           '[".ci/run", "./test builds", "./test systems", "./test soak", "./test mutants", "./test sim 0 10000", ".ci/deny advisories", ".ci/oldest-rust", ".ci/newest-dependencies"]') }}
     runs-on: ubuntu-latest
-    timeout-minutes: 90
+    timeout-minutes: 240
     container:
       # The scripts need Debian 12. Some tests create namespaces, and need an init that reaps their orphans.
       image: rust:1-bookworm
